@@ -44,6 +44,9 @@ impl Audit {
         let segments = Vec::from_iter(request.path.split('/'));
         let (api, below) = segments.split_at(segments.len().min(3));
         let named = route.rfind('{').and_then(|at| below.get(..route[..at].matches('/').count()));
+        // The routes of directories name their object in the query.
+        let directory = request.parameters().find(|(name, _)| name == "path");
+        let directory = directory.map(|(_, path)| format!("?path={path}")).unwrap_or_default();
         let line = shorten(&format!("{} {}", request.method, percent_decode(&request.path)), REQUEST_BYTES_MAX);
         Entry {
             audit: self.clone(),
@@ -53,7 +56,7 @@ impl Audit {
             action: shorten(summary, ACTION_BYTES_MAX),
             request: line,
             route: shorten(&format!("{} {}{route}", request.method, api.join("/")), ROUTE_BYTES_MAX),
-            objects: Vec::from_iter(named.map(|path| format!("/{}", percent_decode(&path.join("/"))))),
+            objects: Vec::from_iter(named.map(|path| format!("/{}{directory}", percent_decode(&path.join("/"))))),
             has_ended: Arc::default(),
         }
     }

@@ -24,8 +24,9 @@ pub struct Impact {
 
 impl Impact {
     /// `facts` must not change while the object is merely in use, or a user could never confirm in time.
+    /// The digest also covers whether there is a loss, so that the preview of a harmless request cannot confirm a harmful one.
     pub(crate) fn new(facts: impl Debug, loss: Option<String>) -> Impact {
-        let digest = trust::digest(format!("{facts:?}").as_bytes());
+        let digest = trust::digest(format!("{facts:?} {}", loss.is_some()).as_bytes());
         Impact { id: HEXLOWER.encode(&digest[..ID_BYTES]), loss, identity: Identity::default() }
     }
 

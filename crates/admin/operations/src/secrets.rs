@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use web_access::users::PASSWORD_CHARS;
 
 /// The fields that a request's description leaves out. A location with a password is refused, but only later.
-pub const UNLOGGED_FIELDS: [&str; 11] = [
+pub const UNLOGGED_FIELDS: [&str; 14] = [
+    "command",
+    "check_command",
+    "check_http",
     "secret",
     "token",
     "password",

@@ -192,13 +192,15 @@ pub fn run<T>(a: &DevOptions, on_event: &dyn Fn(Event<'_>), on_ready: impl FnOnc
             return mounted.map(drop);
         }
     }
-    let _kept = on_ready(Ready { cluster: &at, dir: &dir, address: host_address(base, 1, 0).ip() });
+    let kept = on_ready(Ready { cluster: &at, dir: &dir, address: host_address(base, 1, 0).ip() });
     while !stop() {
         link.poll(Duration::from_millis(10))?;
         link.take_completed();
         children.supervise(Some(&mut link))?;
     }
     on_event(Event::Stopping);
+    // A dashboard sends its last audit records while the servers still run.
+    drop(kept);
     drop(link);
     children.stop_all()
 }

@@ -42,6 +42,8 @@ pub struct DeletionPlan {
     pub size: u64,
     /// Those that [`DeleteOptions::with_snapshots`] would delete.
     pub snapshots: usize,
+    /// The UUID of the newest of them that a user has taken, as opposed to a schedule, a backup or a mirror.
+    pub newest_manual_snapshot: Option<u128>,
     pub irrecoverable: Irrecoverable,
 }
 
@@ -126,11 +128,14 @@ impl Volumes<'_> {
         self.0.with_link(|link| {
             let (id, size) = volumes::peek(link, name)?.ok_or_else(|| volumes::not_found(name))?;
             let marks = volumes::marks(link, id)?;
-            let mut snapshots = 0;
+            let mut all = Vec::new();
             if options.with_snapshots {
                 let file = volumes::get(link, name)?;
-                snapshots = History::of(ENGINES, link, &file)?.snapshots.len();
+                all = History::of(ENGINES, link, &file)?.snapshots;
             }
+            let snapshots = all.len();
+            all.retain(|snapshot| snapshot.schedule.is_none() && !wire::volume::is_internal_snapshot(&snapshot.name));
+            let newest_manual_snapshot = all.last().map(|snapshot| snapshot.uuid);
             let irrecoverable = if options.purge || marks.clone.is_some() || deleted::period(link)?.is_none() {
                 Irrecoverable::Everything
             } else if marks.origin.is_some() && snapshots > 0 {
@@ -138,7 +143,7 @@ impl Volumes<'_> {
             } else {
                 Irrecoverable::Nothing
             };
-            Ok(DeletionPlan { id, size, snapshots, irrecoverable })
+            Ok(DeletionPlan { id, size, snapshots, newest_manual_snapshot, irrecoverable })
         })
     }
 

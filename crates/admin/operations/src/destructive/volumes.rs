@@ -4,10 +4,13 @@ use super::{count, list, missing};
 use crate::{Destruction, Impact};
 use manage::Cluster;
 use manage::volumes::{DeleteOptions, DeletedSummary, Identity, InodeId, Irrecoverable, NewSize, Selection};
+use std::fmt::Debug;
 use terminal::units;
 
-fn impact(id: InodeId, loss: Option<String>) -> Impact {
-    Impact::new((id, loss.is_some()), loss).with_identity(Identity { volume: Some(id), snapshot: None })
+/// `extent` changes when the loss grows.
+fn impact(id: InodeId, extent: impl Debug, loss: Option<String>) -> Impact {
+    Impact::new((id, loss.is_some().then_some(extent)), loss)
+        .with_identity(Identity { volume: Some(id), snapshot: None })
 }
 
 fn find(cluster: &Cluster, name: &str) -> manage::Result<(InodeId, u64)> {
@@ -33,7 +36,7 @@ pub fn deletion(name: &str, options: DeleteOptions) -> Destruction {
             Irrecoverable::Everything if plan.snapshots == 0 => Some(content),
             Irrecoverable::Everything => Some(format!("{content}, with {snapshots}")),
         };
-        Ok(impact(plan.id, loss))
+        Ok(impact(plan.id, (plan.irrecoverable, plan.newest_manual_snapshot), loss))
     };
     Destruction::new("delete_volume", action, examine).of_volume(name)
 }
@@ -78,7 +81,7 @@ pub fn shrinking(name: &str, size: NewSize) -> Destruction {
     let examine = move |cluster: &Cluster| {
         let (id, old_size) = find(cluster, &volume)?;
         let cut = old_size.saturating_sub(size.starting_from(old_size));
-        Ok(impact(id, (cut > 0).then(|| format!("the last {} of volume `{volume}`", units::bytes(cut)))))
+        Ok(impact(id, cut, (cut > 0).then(|| format!("the last {} of volume `{volume}`", units::bytes(cut)))))
     };
     Destruction::new("resize_volume", action, examine).of_volume(name).asking_and_warning_itself()
 }

@@ -53,6 +53,10 @@ impl Leader {
     pub fn query(&mut self, query: &Query) -> Result<Answer> {
         crate::keys::check_message(&self.name, &wire::coordination::CoordinationMsg::Query(query.clone()).into())?;
         match self.call(Connection::serves_nodes, |c| c.query_nodes(query.clone()))? {
+            // The node's state forbids the change.
+            Answer::Refused(why) if matches!(query, Query::Remove { .. } | Query::Unfence { .. }) => {
+                bail_as!(InUse, "{why}")
+            }
             Answer::Refused(why) => bail!("{why}"),
             answer => Ok(answer),
         }

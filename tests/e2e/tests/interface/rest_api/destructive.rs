@@ -434,3 +434,26 @@ fn a_schedule_has_the_same_fields_in_json_rest_and_openapi() -> Result<()> {
     assert_eq!(printed["schedules"][0]["every"], "1d");
     Ok(())
 }
+
+#[test]
+fn a_preview_does_not_confirm_a_larger_loss() -> Result<()> {
+    let (c, anonymous, token) = start("rest-larger-loss", "")?;
+    let admin = anonymous.with_token(&token);
+    c.sh("pstorage volume create v --size 2M; pstorage volume snapshot v@first; pstorage fs mkdir /team")?;
+    let more_snapshots = "pstorage fs schedule /team --every 1s --keep 20
+        until test $(pstorage fs snapshots /team --json | jq '.snapshots | length') -gt 1; do sleep 0.2; done";
+    for (method, route, body, change) in [
+        ("POST", "volumes/v/resize?", json!({ "size": 1 << 20, "shrink": true }), "pstorage volume resize v --size 9M"),
+        ("DELETE", "volumes/v?with_snapshots=true&purge=true&", json!({}), "pstorage volume snapshot v@second"),
+        ("PUT", "directory/schedules/1?path=/team&", json!({ "keep": 1 }), more_snapshots),
+    ] {
+        let path = format!("/api/v2/{}", route.trim_end_matches(['?', '&']));
+        let preview =
+            call(&admin, &format!("POST previews {}", json!({ "method": method, "path": path, "body": body })), 200);
+        c.sh(change)?;
+        let expect = preview["expect"].as_str().unwrap();
+        refused(&admin, &format!("{method} {route}expect={expect} {body}"), 404, "not-found");
+    }
+    assert!(c.json("fs snapshots /team")?["snapshots"][0]["created_rfc3339"].is_string());
+    Ok(())
+}

@@ -37,6 +37,13 @@ fn a_service_is_added_stopped_restarted_and_removed() -> Result<()> {
     refused(&admin, "POST ha/resources/none/stop", 404, "not-found");
     call(&admin, "DELETE ha/resources/clock", 204);
     assert_eq!(c.json("ha status")?["resources"], json!([]));
+    // A command can contain a password.
+    let mut log = String::new();
+    wait_until("the audit record", TIMEOUT, || {
+        log = c.ok("event list --audit").unwrap_or_default();
+        log.contains("DELETE /api/v2/ha/resources/clock")
+    })?;
+    assert!(log.contains("Add HA resource `clock`") && !log.contains("sleep"), "{log}");
     Ok(())
 }
 
@@ -47,6 +54,7 @@ fn a_node_is_fenced_unfenced_and_removed() -> Result<()> {
     start_agent(&mut c, "a")?;
     assert_eq!(names(&call(&admin, "GET nodes", 200)), ["a"]);
     assert!(c.json("node list")?["nodes"][0]["state_since"].is_string());
+    refused(&admin, "DELETE nodes/a", 409, "in-use");
     call(&admin, "PUT nodes/a/fence", 200);
     let node = call(&admin, "GET nodes", 200)["items"][0].take();
     assert_eq!(json!([node["state"], node["fenced_by_operator"], node["responding"]]), json!(["fenced", true, false]));
