@@ -86,6 +86,16 @@ fn a_layout_change_passes_the_clients_that_wait_for_a_stalled_takeover() {
 }
 
 #[test]
+fn an_offline_member_is_replaced_although_its_chunk_has_a_surplus() {
+    expect_success(475);
+}
+
+#[test]
+fn a_chunk_with_an_unknown_end_is_repaired_although_no_writer_uses_it() {
+    expect_success(762);
+}
+
+#[test]
 fn balancing_keeps_the_sparse_replica_that_it_has_moved() {
     expect_success(53);
 }

@@ -338,11 +338,11 @@ impl Planner<'_> {
             && self.place_better(self.placing_for(&self.request(chunk, &record)), chunk, &record).is_some()
     }
 
-    fn request(&self, chunk: ChunkId, record: &ChunkRecord) -> Request {
+    pub(super) fn request(&self, chunk: ChunkId, record: &ChunkRecord) -> Request {
         Request::new(self.cx, self.servers, self.sizes, chunk, record)
     }
 
-    fn placing_for(&self, request: &Request) -> Placing<'_> {
+    pub(super) fn placing_for(&self, request: &Request) -> Placing<'_> {
         self.servers.placing(self.cx).needing(request.least_need())
     }
 
@@ -459,7 +459,7 @@ impl Planner<'_> {
     }
 
     /// Chooses the server that replaces a leaving server's replica.
-    fn place_replacement(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
+    pub(super) fn place_replacement(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
         let (stay, go): (Vec<CsId>, Vec<CsId>) =
             record.view.members.iter().map(|m| m.cs).partition(|cs| !self.servers.is_leaving(*cs));
         if go.is_empty() {

@@ -6,7 +6,7 @@
 use super::RecoveryHandler;
 use super::planner::Planner;
 use crate::limits::VERIFY_RETRY_INTERVAL;
-use crate::servers::servers_of;
+use crate::servers::{servers_of, would_stall};
 use host::node::Effects;
 use marks::coverage_point;
 use meta_state::{ChunkRecord, ViewChange};
@@ -29,7 +29,7 @@ pub(super) struct Trim {
 pub(super) enum Surplus {
     /// Drop this member once the others have verified their replicas.
     Drop(ViewVer, Member),
-    /// A takeover must first determine which replicas are clean.
+    /// A takeover must first determine which replicas are clean, or replace an offline one.
     NeedsTakeover,
 }
 
@@ -41,11 +41,31 @@ impl Planner<'_> {
         if busy || self.views.is_changing(chunk) || self.takeovers.contains(chunk) || record.view.joiner.is_some() {
             return None;
         }
+        let takeover = || self.needs_replacement(chunk, &record).then_some(Surplus::NeedsTakeover);
+        self.plan_drop(chunk, &record).or_else(takeover)
+    }
+
+    /// Whether an offline member stands for a failure domain that a surplus leaves no room to replace with a join.
+    fn needs_replacement(&self, chunk: ChunkId, record: &ChunkRecord) -> bool {
+        let members = servers_of(&record.view);
+        let (running, down): (Vec<CsId>, Vec<CsId>) =
+            members.iter().partition(|cs| self.servers.is_running(self.cx, **cs));
+        let is_stuck = members.len() > usize::from(record.norm)
+            && !running.is_empty()
+            && down.iter().any(|cs| self.servers.is_leaving(*cs) && !self.is_spare(chunk, record, *cs));
+        is_stuck && !would_stall(self.cx, self.servers, chunk, &[]) && {
+            let placing = self.placing_for(&self.request(chunk, record));
+            let is_missing = |cs| placing.is_in_missing_domain(self.cx.rule_of(chunk), &members, &running, cs);
+            self.place_replacement(placing, chunk, record).is_some_and(is_missing)
+        }
+    }
+
+    fn plan_drop(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<Surplus> {
         let victim = match record.view.members.len() > usize::from(record.norm) {
-            true => self.worst_member(chunk, &record)?,
-            false => self.replaced_member(chunk, &record)?,
+            true => self.worst_member(chunk, record)?,
+            false => self.replaced_member(chunk, record)?,
         };
-        let victim = self.better_victim(chunk, &record, victim).unwrap_or(victim);
+        let victim = self.better_victim(chunk, record, victim).unwrap_or(victim);
         // The member may hold the only copy of some data, so it stays until the others are known to have it too.
         let known = |m: &Member| {
             self.servers.is_running(self.cx, m.cs)
