@@ -8,8 +8,6 @@ use wire::share::{ShareCtl, ShareMsg, ShareOp, ShareReply};
 use wire::snapshot::SnapshotMsg;
 use wire::{CsToMds, DataCtl, FromMds, MdsToCs, Msg, Refusal, ReplicaReply, ToMds};
 
-const FAILED_REPLACEMENT: &str = "Replacement";
-
 macro_rules! kinds {
     ($($pattern:pat => $name:literal,)+) => {
         /// Names of all kinds of messages.
@@ -291,13 +289,10 @@ impl Coverage {
         for r in answers(msg).into_iter().filter_map(|a| a.refusal) {
             *self.refusals.entry(format!("{r:?}")).or_default() += 1;
         }
-        if let Msg::CsToMds(CsToMds::Replaced { ok: false, .. }) = msg {
-            *self.refusals.entry(FAILED_REPLACEMENT.into()).or_default() += 1;
-        }
     }
-    /// Whether a server has failed to make a replica for a takeover.
-    pub fn has_failed_replacement(&self) -> bool {
-        self.refusals.contains_key(FAILED_REPLACEMENT)
+    /// Whether a takeover has asked a server for a new replica.
+    pub fn has_replacement(&self) -> bool {
+        self.count("Replace", Fate::Sent) > 0
     }
     /// Adds the coverage points that this thread has hit since the last call.
     pub fn collect_points(&mut self) {

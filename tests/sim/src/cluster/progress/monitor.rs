@@ -115,9 +115,7 @@ impl Monitor {
             requests.extend(application.requests());
             slots.resize(requests.len(), (is_admitted && situation.working.contains(&slot)).then_some(slot));
         }
-        // A server may show that it is full only once the leader has revoked a lease for a copy to it.
-        let has_revoked_in_vain = !situation.full.is_empty() && world.coverage.has_failed_replacement();
-        let are_ends_known = self.leaders.len() == 1 && !self.has_lost_client && !has_revoked_in_vain;
+        let are_ends_known = self.leaders.len() == 1 && !self.has_lost_client && !world.coverage.has_replacement();
         let rules = requests::Expectations { facts, requests: &requests, are_ends_known };
         let mut expected = Vec::new();
         for (slot, request) in slots.into_iter().zip(&requests) {

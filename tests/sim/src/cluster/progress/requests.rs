@@ -10,7 +10,7 @@ pub struct Expectations<'a> {
     pub facts: &'a Facts,
     /// The unfinished requests of all clients, including those that are cut off.
     pub requests: &'a [Request],
-    /// The leader has never changed, no client was lost, and no lease was revoked for a takeover that then failed. So the leader
+    /// The leader has never changed, no client was lost, and no lease was revoked for a replacement. So the leader
     /// knows where the chunks end that nobody writes.
     pub are_ends_known: bool,
 }

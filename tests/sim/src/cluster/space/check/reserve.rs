@@ -74,8 +74,8 @@ impl ReserveChecker {
         self.joins.insert(chunk.id, Join { is_below_min, has_former_replica: chunk.former.contains(&cs) });
     }
 
-    /// Checks a disk that has received a replica by a join.
-    pub fn check_join(&mut self, chunk: &Chunk, disk: &Disk) -> Result<(), String> {
+    /// Checks a disk that has received a replica by a join. Takeovers are about to add `uncommitted` bytes of its data to views.
+    pub fn check_join(&mut self, chunk: &Chunk, disk: &Disk, uncommitted: u64) -> Result<(), String> {
         let Some(join) = self.joins.remove(&chunk.id) else { return Ok(()) };
         let account = self.account(disk);
         let mut limit = disk.background_limit();
@@ -86,7 +86,7 @@ impl ReserveChecker {
         if join.has_former_replica {
             limit = limit.max(account.resync_limit(disk));
         }
-        if disk.allocated > limit + self.replica_max + self.new_bytes + account.replacements {
+        if disk.allocated > limit + self.replica_max + self.new_bytes + account.replacements + uncommitted {
             return Err(format!(
                 "reserve: a replica of {chunk} fills server {} to {} KiB, but its limit is {} KiB",
                 disk.cs,
