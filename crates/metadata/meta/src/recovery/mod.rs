@@ -158,6 +158,9 @@ impl RecoveryHandler<'_> {
             self.views.propose_change(cx, self.log, chunk, ver, ViewChange::JoinBegin(to));
         }
         self.begin_trims(plan.trims, fx);
+        for (chunk, member) in plan.unwanted {
+            self.views.mark_unwanted(chunk, member);
+        }
         plan.suspects.into_iter().for_each(|chunk| self.leases.mark_suspect(cx, chunk));
         plan.takeovers
     }

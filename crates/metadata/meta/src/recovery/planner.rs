@@ -86,6 +86,8 @@ pub(super) struct Plan {
     pub takeovers: Vec<(InodeId, ChunkId)>,
     pub trims: Vec<(ChunkId, ViewVer, Member)>,
     pub suspects: Vec<ChunkId>,
+    /// The members that the takeovers of those suspects must drop, unless they reply.
+    pub unwanted: Vec<(ChunkId, Member)>,
     /// The replicas whose size decides whether a join fits.
     pub size_queries: Vec<Subject>,
 }
@@ -194,6 +196,11 @@ impl Planner<'_> {
             Some(Surplus::NeedsTakeover) if draft.takeovers_left > 0 => {
                 draft.takeovers_left -= 1;
                 draft.plan.suspects.push(chunk);
+            }
+            Some(Surplus::Replace(member)) if draft.takeovers_left > 0 => {
+                draft.takeovers_left -= 1;
+                draft.plan.suspects.push(chunk);
+                draft.plan.unwanted.push((chunk, member));
             }
             _ => {}
         }

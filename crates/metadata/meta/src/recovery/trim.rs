@@ -29,8 +29,10 @@ pub(super) struct Trim {
 pub(super) enum Surplus {
     /// Drop this member once the others have verified their replicas.
     Drop(ViewVer, Member),
-    /// A takeover must first determine which replicas are clean, or replace an offline one.
+    /// A takeover must first determine which replicas are clean.
     NeedsTakeover,
+    /// A takeover must first replace this offline member.
+    Replace(Member),
 }
 
 impl Planner<'_> {
@@ -41,23 +43,23 @@ impl Planner<'_> {
         if busy || self.views.is_changing(chunk) || self.takeovers.contains(chunk) || record.view.joiner.is_some() {
             return None;
         }
-        let takeover = || self.needs_replacement(chunk, &record).then_some(Surplus::NeedsTakeover);
-        self.plan_drop(chunk, &record).or_else(takeover)
+        self.plan_drop(chunk, &record).or_else(|| self.member_to_replace(chunk, &record).map(Surplus::Replace))
     }
 
-    /// Whether an offline member stands for a failure domain that a surplus leaves no room to replace with a join.
-    fn needs_replacement(&self, chunk: ChunkId, record: &ChunkRecord) -> bool {
+    /// Returns an offline member that stands for a failure domain, if a surplus leaves no room to replace it with a join.
+    fn member_to_replace(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<Member> {
         let members = servers_of(&record.view);
         let (running, down): (Vec<CsId>, Vec<CsId>) =
             members.iter().partition(|cs| self.servers.is_running(self.cx, **cs));
-        let is_stuck = members.len() > usize::from(record.norm)
-            && !running.is_empty()
-            && down.iter().any(|cs| self.servers.is_leaving(*cs) && !self.is_spare(chunk, record, *cs));
-        is_stuck && !would_stall(self.cx, self.servers, chunk, &[]) && {
-            let placing = self.placing_for(&self.request(chunk, record));
-            let is_missing = |cs| placing.is_in_missing_domain(self.cx.rule_of(chunk), &members, &running, cs);
-            self.place_replacement(placing, chunk, record).is_some_and(is_missing)
+        if members.len() <= usize::from(record.norm) || running.is_empty() {
+            return None;
         }
+        let needed = down.into_iter().find(|cs| self.servers.is_leaving(*cs) && !self.is_spare(chunk, record, *cs))?;
+        let placing = self.placing_for(&self.request(chunk, record));
+        let to = self.place_replacement(placing, chunk, record)?;
+        let can_finish = placing.is_in_missing_domain(self.cx.rule_of(chunk), &members, &running, to)
+            && !would_stall(self.cx, self.servers, chunk, &[]);
+        record.view.on(needed).filter(|_| can_finish)
     }
 
     fn plan_drop(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<Surplus> {

@@ -101,6 +101,10 @@ impl Views {
         self.unwanted.iter().filter(move |(of, _)| *of == chunk).map(|(_, member)| *member)
     }
 
+    pub fn mark_unwanted(&mut self, chunk: ChunkId, member: Member) {
+        self.unwanted.insert((chunk, member));
+    }
+
     pub fn forget_unwanted(&mut self, chunk: ChunkId) {
         self.unwanted.retain(|(of, _)| *of != chunk);
     }

@@ -184,7 +184,7 @@ impl ViewHandler<'_> {
             if may_move && self.servers.place_successor(self.cx, chunk, member.cs, chunk.0).is_some() {
                 self.views.full_members.insert(now, ino, chunk, member.cs);
             }
-            self.views.unwanted.insert((chunk, member));
+            self.views.mark_unwanted(chunk, member);
             self.views.to_replace.extend((is_last_of_site && !proof && !gone).then_some(((chunk, member), now)));
             self.leases.mark_unsettled(ino, chunk);
             self.leases.revoke_all(self.cx, self.sessions, ino, fx);
