@@ -98,7 +98,10 @@ pub fn full(test: &str) -> Result<(ManualCluster, ManualCluster)> {
     c.spawn_command("scheduler", c.command("backup scheduler"))?;
     [&mut c, &mut peer].into_iter().try_for_each(start_mirror_service)?;
     c.ok(&format!("mirror peer add west {}", peer.ok("mirror peer token east --volumes *")?.trim()))?;
-    c.sh(CONTENT)?;
+    // The time limit applies to each call.
+    for line in CONTENT.lines().skip(1) {
+        c.sh(line)?;
+    }
     c.ok(&format!("notify add chat --webhook http://{}/hook", serve_other_site(&c)?.0))?;
     for (user, role) in [("admin", "administrator"), ("helpdesk", "viewer")] {
         c.sh(&format!("echo {PASSWORD} | pstorage web user add {user} --role {role}"))?;

@@ -110,9 +110,9 @@ fn the_audit_log_keeps_the_deletions_that_the_event_log_drops() -> Result<()> {
     assert!(
         c.json("event list --audit -n 1")?["text"].as_str().is_some_and(|text| text.contains("volume.keep_deleted"))
     );
-    assert!(
-        c.json("event list --audit --volume v7")?["text"].as_str().is_some_and(|text| text.contains("v7 was deleted"))
-    );
+    let records = c.ok("event list --audit --volume v7 --json")?;
+    assert_eq!(records.lines().count(), 2, "{records}");
+    assert!(records.contains("v7 was deleted") && records.contains("Delete volume `v7`: user "), "{records}");
     Ok(())
 }
 

@@ -40,7 +40,7 @@ fn cleaning_a_mount_leaves_volumes_and_records_alone() -> Result<()> {
             let result = c.sh(&format!("cd {name}; {harm}"));
             ensure!(result.as_ref().is_err_and(|e| e.to_string().contains("not permitted")), "{harm}: {result:?}");
         }
-        assert_eq!(c.sh(&format!("ls -A {name}"))?, ".deleted-volumes\n.iscsi\n.volumes\n");
+        assert_eq!(c.sh(&format!("ls -A {name}"))?, ".deleted-volumes\n.hosts\n.iscsi\n.volumes\n");
         c.process(name)?.wait_for("volume.protect=0", 0, testkit::manual_cluster::TIMEOUT)?;
     }
     for harm in ["rm /.volumes/plain", "rm -r /.iscsi", "mv /.volumes /moved", "put nbd.log /.volumes/plain"] {

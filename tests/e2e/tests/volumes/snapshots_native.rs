@@ -147,7 +147,12 @@ fn space_is_shown_and_limited_through_the_csnap_commands() -> Result<()> {
     io(&c, "v", "-c 'write -P 3 1M 3M'")?;
     assert_eq!(column(&c, "v", "used")?, json!([2 * MIB, 3 * MIB]));
     assert_eq!(column(&c, "v", "frees")?, json!([2 * MIB, MIB]));
-    assert_eq!(c.json("csnap list v")?["snapshots"], c.json("volume snapshots v")?["snapshots"]);
+    // The output of csnap is frozen, so it lacks the fields of the REST API.
+    let frozen = ".snapshots | map(del(.created_rfc3339, .sequence, .volume))";
+    assert_eq!(
+        c.sh("pstorage csnap list v --json | jq -S .snapshots")?,
+        c.sh(&format!("pstorage volume snapshots v --json | jq -S '{frozen}'"))?
+    );
     for command in ["status v", "check v", "rmsnapstore v --yes", "mksnapstore --origin v --store ./nbd.log"] {
         c.refused(&format!("csnap {command}"), "uses native snapshots")?;
     }

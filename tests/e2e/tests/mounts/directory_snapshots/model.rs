@@ -215,7 +215,15 @@ fn run(seed: u64, rounds: u64) -> Result<()> {
         let counts = (status["report"]["inodes"].as_u64(), status["report"]["chunks"].as_u64(), replicas);
         (counts, status["metadata"]["usage"]["memory"].as_u64().unwrap_or(u64::MAX))
     };
-    let (counts, memory) = usage(&m.c.json("status")?);
+    // The first destructive command creates the file through which audit records are sent.
+    m.c.sh("pstorage fs mkdir /first; pstorage fs snapshot /first@a
+        pstorage fs snapshot --delete /first@a; pstorage fs rm -r /first")?;
+    let mut status = Value::Null;
+    wait_until("the removal of the first directory", TIMEOUT, || {
+        status = m.c.json("status").unwrap_or_default();
+        status["report"]["inodes"] == 3
+    })?;
+    let (counts, memory) = usage(&status);
     m.mount()?;
     for top in [m.mounts[0].clone(), m.c.path("twin")] {
         fs::create_dir(&top)?;
