@@ -6,7 +6,7 @@ use crate::fences::Fences;
 use crate::leases::Leases;
 use crate::limits::{JOIN_IDLE_TIMEOUT, JOIN_TIMEOUT};
 use crate::log::RaftLog;
-use crate::servers::{ChunkServers, would_stall};
+use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
@@ -178,7 +178,6 @@ impl JoinHandler<'_> {
         let mut resend = vec![];
         let mut recall = vec![];
         let mut adopt = vec![];
-        let mut unknown = vec![];
         for chunk in joining {
             if self.joins.driven.contains_key(&chunk) || self.views.is_changing(chunk) || is_taking_over(chunk) {
                 continue;
@@ -190,7 +189,6 @@ impl JoinHandler<'_> {
             let lost = cannot_finish(self.cx, self.servers, joiner.cs);
             if !written && !self.can_continue(record.ino, chunk) || lost || now.since(began) >= JOIN_TIMEOUT {
                 cancel.push((chunk, record.view.ver, joiner));
-                unknown.extend((!lost && !written && !self.leases.is_last_known(record.ino, chunk)).then_some(chunk));
             } else if !written {
                 let has_next_writer = self.leases.waiters(record.ino).any(|waiter| waiter.want == LeaseKind::Write);
                 adopt.extend((!has_next_writer).then_some(chunk));
@@ -203,10 +201,6 @@ impl JoinHandler<'_> {
         }
         for chunk in adopt {
             self.adopt(chunk, fx);
-        }
-        // Writers that never use the chunk would let every later join end in the same way. A takeover finds its last record.
-        for chunk in unknown.into_iter().filter(|chunk| !would_stall(self.cx, self.servers, *chunk, &[])) {
-            self.leases.mark_suspect_in_background(self.cx, chunk);
         }
         for chunk in resend {
             self.leases.announce_view(self.cx, self.sessions, chunk, fx);
