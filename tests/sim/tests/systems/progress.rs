@@ -91,6 +91,16 @@ fn an_offline_member_is_replaced_although_its_chunk_has_a_surplus() {
 }
 
 #[test]
+fn a_chunk_with_an_unknown_end_is_repaired_although_no_writer_uses_it() {
+    expect_success(762);
+}
+
+#[test]
+fn a_silent_shared_writer_is_blocked_although_a_chunk_of_its_file_is_offline() {
+    expect_success(995);
+}
+
+#[test]
 fn balancing_keeps_the_sparse_replica_that_it_has_moved() {
     expect_success(53);
 }

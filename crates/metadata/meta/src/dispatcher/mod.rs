@@ -339,7 +339,7 @@ impl MetaServer {
         }
         self.servers.sweep_sites(&self.cx, &mut self.log);
         let Leader { leases, sessions, takeovers, .. } = &mut self.leader;
-        leases.sweep_shares(|ino| takeovers.all_in(ino).next().is_some());
+        leases.sweep_shares(|ino| takeovers.all_in(ino).any(|chunk| !takeovers.is_held_up(chunk)));
         self.origins.record_missing(&self.cx, &mut self.log, sessions);
         self.nodes().sweep(fx);
         if let Some((node, via)) =
@@ -386,15 +386,16 @@ impl MetaServer {
 
     /// Runs the periodic tasks that rely on the views, and so pause during a hold.
     fn sweep_chunks(&mut self, fx: &mut Effects) {
-        if self.leader.takeovers.has_running() {
-            self.leader.declarations.check(&self.cx, &self.leader.sessions, &self.leader.fences);
-        }
+        let are_leases_declared = self.leader.declarations.check(&self.cx, &self.leader.sessions, &self.leader.fences);
         self.takeovers().sweep(fx);
         let MetaServer { cx, log, servers, leader, .. } = self;
         let Leader { sessions, leases, fences, views, joins, takeovers, .. } = leader;
         leases.mark_batches(cx, |ino| takeovers.prioritize(ino));
-        JoinHandler { cx, log, servers, sessions, leases, fences, views, joins }
-            .sweep(|chunk| takeovers.contains(chunk), fx);
+        JoinHandler { cx, log, servers, sessions, leases, fences, views, joins }.sweep(
+            |chunk| takeovers.contains(chunk),
+            are_leases_declared,
+            fx,
+        );
         self.leader.views.expire_complaints(&self.cx);
         self.servers.sweep_admin_states(&self.cx, &mut self.log);
         self.run_workers(Stage::Repair, fx);

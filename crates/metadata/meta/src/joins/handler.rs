@@ -6,7 +6,7 @@ use crate::fences::Fences;
 use crate::leases::Leases;
 use crate::limits::{JOIN_IDLE_TIMEOUT, JOIN_TIMEOUT};
 use crate::log::RaftLog;
-use crate::servers::ChunkServers;
+use crate::servers::{ChunkServers, would_stall};
 use crate::sessions::Sessions;
 use crate::views::Views;
 use host::node::Effects;
@@ -144,7 +144,7 @@ impl JoinHandler<'_> {
     }
 
     /// Advances the joins that the leader drives, and checks the others for timeouts.
-    pub fn sweep(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
+    pub fn sweep(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, are_leases_declared: bool, fx: &mut Effects) {
         let now = self.cx.now;
         let mut outs = vec![];
         let mut cancel = vec![];
@@ -166,11 +166,11 @@ impl JoinHandler<'_> {
         for (chunk, out) in outs {
             self.process_output(chunk, out, fx);
         }
-        self.supervise(is_taking_over, fx);
+        self.supervise(is_taking_over, are_leases_declared, fx);
     }
 
     /// Adopts or cancels joins that have no driver, and resends the view to lease holders that may have missed their join.
-    fn supervise(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, fx: &mut Effects) {
+    fn supervise(&mut self, is_taking_over: impl Fn(ChunkId) -> bool, are_leases_declared: bool, fx: &mut Effects) {
         let now = self.cx.now;
         let joining: Vec<ChunkId> = self.cx.state.joining().collect();
         self.joins.supervised.retain(|chunk, _| joining.binary_search(chunk).is_ok());
@@ -178,6 +178,7 @@ impl JoinHandler<'_> {
         let mut resend = vec![];
         let mut recall = vec![];
         let mut adopt = vec![];
+        let mut unknown = vec![];
         for chunk in joining {
             if self.joins.driven.contains_key(&chunk) || self.views.is_changing(chunk) || is_taking_over(chunk) {
                 continue;
@@ -189,6 +190,11 @@ impl JoinHandler<'_> {
             let lost = cannot_finish(self.cx, self.servers, joiner.cs);
             if !written && !self.can_continue(record.ino, chunk) || lost || now.since(began) >= JOIN_TIMEOUT {
                 cancel.push((chunk, record.view.ver, joiner));
+                // A writer that has yet to declare its lease knows the last record.
+                let has_no_writer = are_leases_declared && !written;
+                if has_no_writer && !lost && !self.leases.is_last_known(record.ino, chunk) {
+                    unknown.push(chunk);
+                }
             } else if !written {
                 let has_next_writer = self.leases.waiters(record.ino).any(|waiter| waiter.want == LeaseKind::Write);
                 adopt.extend((!has_next_writer).then_some(chunk));
@@ -201,6 +207,10 @@ impl JoinHandler<'_> {
         }
         for chunk in adopt {
             self.adopt(chunk, fx);
+        }
+        // Writers that never use the chunk would let every later join end in the same way. A takeover finds its last record.
+        for chunk in unknown.into_iter().filter(|chunk| !would_stall(self.cx, self.servers, *chunk, &[])) {
+            self.leases.mark_suspect_in_background(self.cx, chunk);
         }
         for chunk in resend {
             self.leases.announce_view(self.cx, self.sessions, chunk, fx);

@@ -348,7 +348,8 @@ impl Leases {
         self.files.active().flat_map(|(_, file)| &file.proxy_leases).any(|s| s.writers.contains(&session))
     }
 
-    /// Removes revoked proxy leases once all chunks of their file have been taken over.
+    /// Removes revoked proxy leases once each chunk of their file has been taken over, or its takeover has fenced all members that
+    /// it can reach. No client can use such a chunk before its members are known to agree.
     pub fn sweep_shares(&mut self, is_taking_over: impl Fn(InodeId) -> bool) {
         let taken = |file: &FileLease| file.proxy_leases.iter().any(|s| s.revoked);
         let files: Vec<InodeId> = self.files.active().filter(|(_, file)| taken(file)).map(|(ino, _)| ino).collect();

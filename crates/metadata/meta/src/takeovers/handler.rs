@@ -182,9 +182,10 @@ impl TakeoverHandler<'_> {
         let fences_acked =
             !cx.rules.fences_seen_before_growth || self.fences.allow_growth(&record.view, record.min, cx.now);
         let is_unheld = self.leases.is_unheld(ino);
-        let holders_gone = is_unheld && fences_acked;
-        // A read lease covers a whole server, so the clients of other files would otherwise delay every takeover.
         let are_readers_known = fences_acked && self.are_leases_declared && !self.fences.has_uncommitted();
+        // A holder that this leader does not know could go on reading from a member that has been replaced.
+        let holders_gone = is_unheld && (are_readers_known || !cx.rules.fences_seen_before_growth);
+        // A read lease covers a whole server, so the clients of other files would otherwise delay every takeover.
         if is_unheld && (are_readers_known || !cx.rules.takeovers_wait_for_unknown_readers) {
             running.takeover.note_no_readers();
         }
