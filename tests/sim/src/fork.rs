@@ -3,13 +3,18 @@
 
 use crate::panics;
 
+/// A child waits for ever for a lock of the standard library that another thread held at the fork.
+const CHILD_SECONDS_MAX: u32 = 60;
+
 /// Whether `check` returns true in a copy of this process. The caller sees none of its effects.
 ///
-/// False also stands for a panic, and for a child that could not be started. A replay gives the reason.
+/// False also stands for a panic, and for a child that could not be started or took too long. A replay gives the reason.
 pub fn passes_in_child(check: impl FnOnce() -> bool) -> bool {
     // SAFETY: A run shares no lock with other threads, apart from that of the allocator, which the C library releases in the child.
     let child = unsafe { libc::fork() };
     if child == 0 {
+        // SAFETY: It only sets a timer.
+        unsafe { libc::alarm(CHILD_SECONDS_MAX) };
         // Another thread may have held the lock of the standard error stream, so a panic must print nothing.
         std::panic::set_hook(Box::new(|_| ()));
         let has_passed = panics::catch(check).unwrap_or(false);

@@ -184,10 +184,11 @@ impl Advice<'_> {
     fn give_up(&self, servers: &[&CsReport]) -> Option<Remedy> {
         let Snapshot { report, encoding, records, .. } = self.snapshot;
         let unreadable = report.offline + encoding.as_ref().map_or(0, |status| status.counts.unreadable);
-        let ids = Vec::from_iter(servers.iter().filter(|cs| !cs.alive && cs.copies > 0).map(|cs| cs.id));
-        if unreadable == 0 || ids.is_empty() {
+        if unreadable == 0 || servers.iter().all(|cs| cs.alive || cs.copies == 0) {
             return None;
         }
+        // The loss can only be accepted once the servers without replicas have been given up too.
+        let ids = Vec::from_iter(servers.iter().filter(|cs| !cs.alive).map(|cs| cs.id));
         let is_awaited = |id: &CsId| records.as_ref().is_none_or(|records| !records.given_up.contains(id));
         let awaited = Vec::from_iter(ids.into_iter().filter(is_awaited));
         Some(if awaited.is_empty() {

@@ -1,11 +1,12 @@
 //! The chunks that wait for unresponsive servers after a power loss, in `status` and the metrics.
 
-use crate::advice::{Advice, as_arguments};
+use crate::advice::Advice;
 use crate::hosts::down_hosts;
 use crate::metadata::{describe, file_json};
 use crate::servers::format_ids;
+use crate::step::Remedy;
 use crate::warning::Warning;
-use crate::{Answer, Safety, Verdict};
+use crate::{Answer, Safety, Step, Verdict};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
@@ -29,11 +30,13 @@ pub fn name_of(file: &AffectedFile) -> String {
 
 /// Says how these servers are started.
 fn start(advice: Advice, servers: &[CsId]) -> String {
-    let hosts = down_hosts(advice.snapshot).into_iter();
-    let hosts = hosts.filter(|host| host.cs.iter().any(|cs| servers.contains(&cs.id)));
-    match Vec::from_iter(hosts.map(|host| terminal::escape::text(&host.name).into_owned())).join(" and ") {
+    let mut hosts = down_hosts(advice.snapshot);
+    hosts.retain(|host| host.cs.iter().any(|cs| servers.contains(&cs.id)));
+    let covers_all = servers.iter().all(|id| hosts.iter().flat_map(|host| &host.cs).any(|cs| cs.id == *id));
+    match Vec::from_iter(hosts.iter().map(|host| terminal::escape::text(&host.name))).join(" and ") {
         names if names.is_empty() => "Run `pstorage service csd start` on their hosts".into(),
-        names => format!("Start {names}"),
+        names if covers_all => format!("Start {names}"),
+        names => format!("Start {names}, and run `pstorage service csd start` on the hosts of the other servers"),
     }
 }
 
@@ -103,13 +106,16 @@ fn check_stalled(advice: Advice, verdict: &mut Verdict) {
          servers {} have not returned",
         format_ids(&servers)
     );
-    let remedy = format!(
-        "{}. If they are lost for good, run {}. Then {} continues from the replicas that remain",
-        start(advice, &servers),
-        advice.command(&format!("cs remove --force {}", as_arguments(&servers))),
-        advice.command("metadata accept-loss --all")
+    let give_up = Step::GiveUp(servers.clone());
+    let if_lost = format!(
+        "If they are lost for good, run {}. Then {} continues from the replicas that remain",
+        advice.run(&give_up),
+        advice.run(&Step::AcceptLoss)
     );
-    verdict.warn(Warning::new(WarningCode::PowerLoss, finding).advise(remedy).about_servers(servers));
+    let warning = Warning::new(WarningCode::PowerLoss, finding)
+        .with_remedy(Remedy::new(Step::StartChunkServers(servers.clone()), start(advice, &servers)))
+        .if_lost(Remedy::new(give_up, if_lost));
+    verdict.warn(warning.about_servers(servers));
 }
 
 /// Call it after the chunks and the metadata have been evaluated, because it explains some of their findings.

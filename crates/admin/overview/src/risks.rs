@@ -15,6 +15,7 @@ use terminal::prometheus::{Metrics, label};
 use types::{CsId, Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};
+use wire::sites::SitesReport;
 use wire::status::ClusterReport;
 
 /// A line names at most this many disks, hosts or addresses. `status --json` has all.
@@ -81,10 +82,15 @@ fn distinct<T: PartialEq>(
 }
 
 /// Says why the effect of a further failure is not known, if it is not.
-pub(crate) fn obstacle(report: &ClusterReport) -> Option<&'static str> {
+pub(crate) fn obstacle(report: &ClusterReport, sites: &SitesReport) -> Option<&'static str> {
     // The leader counts only the chunks that a failure would newly block.
     let is_blocked = report.blocked > 0 || report.cs.iter().filter(|cs| cs.alive).count() < report.min.into();
-    is_blocked.then_some("some writes are blocked already")
+    let may_be_blocked = crate::sites::full_site_with_outage(report, sites).is_some();
+    match (is_blocked, may_be_blocked) {
+        (true, _) => Some("some writes are blocked already"),
+        (false, true) => Some("some writes may be blocked already"),
+        (false, false) => None,
+    }
 }
 
 /// Whether `status` says that I/O continues, and that no data is lost, if the host or disk with exactly these servers fails.
@@ -92,7 +98,7 @@ pub fn is_survived(snapshot: &Snapshot, cs: &[CsId], mds: &[MdsId]) -> bool {
     let Some(risks) = &snapshot.risks else { return false };
     let is_named = risks.points.iter().any(|point| point.cs == cs && point.mds == mds);
     let are_paths_known = snapshot.failover.as_ref().is_none_or(|paths| paths.is_complete);
-    !is_named && are_paths_known && risks.counted.is_some() && obstacle(&snapshot.report).is_none()
+    !is_named && are_paths_known && risks.counted.is_some() && obstacle(&snapshot.report, &snapshot.sites).is_none()
 }
 
 /// The `failures` line of `status`.
@@ -109,7 +115,7 @@ pub fn summary(snapshot: &Snapshot, risks: &Risks) -> String {
     let mut parts: Vec<String> = found.into_iter().flatten().collect();
     let has_weak_stripes = snapshot.encoding.as_ref().is_some_and(|stripes| stripes.survives == Some(0));
     parts.extend(has_weak_stripes.then(|| "some stripes have no shard to spare".into()));
-    parts.extend(obstacle(r).map(|why| format!("other failures are not assessed, because {why}")));
+    parts.extend(obstacle(r, &snapshot.sites).map(|why| format!("other failures are not assessed, because {why}")));
     match (risks.counted, parts.is_empty()) {
         (None, true) => parts.push("unknown: the replicas are being counted".into()),
         (None, false) => parts.push("the replicas are still being counted".into()),

@@ -20,6 +20,20 @@ use wire::status::{ClusterReport, CsReport, CsState};
 
 const COLUMNS: &[&str] = &["SITE", "STATE", "HOSTS", "METADATA", "USED", "CAPACITY", "LOSS"];
 
+/// Returns a site that cannot replace the replicas of a server that is down, if no third site can do it either. A chunk whose
+/// only replica in that site is there cannot be written.
+pub(crate) fn full_site_with_outage<'a>(cluster: &ClusterReport, report: &'a SitesReport) -> Option<&'a SiteReport> {
+    let any_server = |site: &SiteReport, matches: fn(&CsReport) -> bool| {
+        cluster.cs.iter().any(|cs| site.cs.contains(&cs.id) && matches(cs))
+    };
+    let in_use = Vec::from_iter(report.sites.iter().filter(|site| !site.is_lost && any_server(site, |cs| cs.alive)));
+    let has_space = |site: &SiteReport| any_server(site, |cs| cs.alive && cs.free > 0);
+    if in_use.len() < 2 || in_use.iter().filter(|site| has_space(site)).count() > 1 {
+        return None;
+    }
+    in_use.into_iter().find(|site| !has_space(site) && any_server(site, |cs| !cs.alive && cs.copies > 0))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Up,
@@ -190,7 +204,7 @@ impl<'a> Sites<'a> {
             Survival::No(dependencies)
         } else if self.report.counted.is_none() {
             Survival::Unknown("the replicas are being counted")
-        } else if let Some(why) = crate::risks::obstacle(self.cluster) {
+        } else if let Some(why) = crate::risks::obstacle(self.cluster, self.report) {
             Survival::Unknown(why)
         } else if !self.report.unassigned.is_empty() {
             Survival::Unknown("some servers are in no site")
@@ -385,6 +399,12 @@ impl<'a> Sites<'a> {
     }
 
     pub(crate) fn evaluate(self, advice: Advice, verdict: &mut Verdict) {
+        if let Some(site) = full_site_with_outage(self.cluster, self.report) {
+            let name = escape::text(&site.name);
+            verdict.limit(&format!(
+                "writes can wait if their only replica in site {name} is on a server that is down, because that site is full"
+            ));
+        }
         let silent =
             self.cluster.mds.iter().filter(|server| !server.alive).map(|server| Part::MetadataServer(server.id));
         let of_lost_sites =

@@ -130,7 +130,10 @@ fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, off
     // Without a spare host, replicas can only move to other disks of the same one.
     let confined = free_by_host.iter().filter(|_| is_spread_over_hosts && free_by_host.len() <= replicas);
     let places = confined.map(|(host, free)| (format!("on host {host}"), held(Some(host)), *free));
-    for (place, needed, free) in places.chain([("in the cluster".into(), held(None), free_by_host.values().sum())]) {
+    // The removals that have begun need space too.
+    let draining = others.iter().filter(|disk| disk.server.state == CsState::Releasing && disk.server.copies > 0);
+    let moving = held(None) + draining.map(|disk| disk.server.allocated).sum::<u64>();
+    for (place, needed, free) in places.chain([("in the cluster".into(), moving, free_by_host.values().sum())]) {
         ensure_as!(
             NoSpace,
             needed <= free,

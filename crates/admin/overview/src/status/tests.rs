@@ -234,7 +234,8 @@ fn a_power_cut_after_which_too_few_hosts_return_has_one_way_out() {
     (s.report.offline, s.report.led, s.report.cs[0].unclean) = (7, 60, 7);
     let message = only_cause(&s, "power-loss");
     assert!(message.contains("I/O to 7 chunks waits after a power loss"), "{message}");
-    assert_commands(&message, &["pstorage -c x cs remove --force 3 4", "pstorage -c x metadata accept-loss --all"]);
+    let give_up = "pstorage -c x cs remove --force 3 4";
+    assert_commands(&message, &["pstorage service csd start", give_up, "pstorage -c x metadata accept-loss --all"]);
 }
 
 #[test]
@@ -359,8 +360,8 @@ fn an_upgraded_cluster_is_told_about_each_protective_setting_until_it_is_set() {
     set_records(&mut s, Some((3, 2)), &declined);
     assert_eq!(evaluate("x", &s).level(), crate::Level::Healthy);
 
-    // A new cluster that was created by hand has only this one.
-    set_records(&mut s, None, &[("mds.alloc.strict_domains", "1")]);
+    // A new cluster that was created by hand has only these.
+    set_records(&mut s, None, &[("mds.alloc.strict_domains", "1"), ("mds.quota.metadata", "1")]);
     assert_eq!(evaluate("x", &s).level(), crate::Level::Healthy);
     set_records(&mut s, None, &[]);
     only_cause(&s, "settings-missing");

@@ -117,16 +117,17 @@ impl Planner<'_> {
     /// Returns the member whose removal harms the chunk least.
     fn worst_member(&self, chunk: ChunkId, record: &ChunkRecord) -> Option<Member> {
         let servers: Vec<CsId> = record.view.members.iter().map(|m| m.cs).collect();
-        let leave: Vec<CsId> = servers.iter().copied().filter(|cs| self.servers.is_leaving(*cs)).collect();
+        let mut leaving: Vec<CsId> = servers.iter().copied().filter(|cs| self.servers.is_leaving(*cs)).collect();
         // Among leaving servers, drop one that is down first, since the running ones still provide redundancy.
-        let gone = leave.iter().copied().find(|cs| !self.servers.is_running(self.cx, *cs)).or(leave.first().copied());
+        leaving.sort_by_key(|cs| self.servers.is_running(self.cx, *cs));
         let worst =
             || self.servers.placing(self.cx).worst(self.cx.rule_of(chunk), &servers, self.cx.home_of(record.ino));
         let full = servers.iter().copied().find(|cs| self.servers.is_out_of_space(*cs));
         let is_spare = |cs: &CsId| self.is_spare(chunk, record, *cs);
         let any_spare = || servers.iter().copied().rfind(is_spare);
-        let victim = gone
-            .filter(is_spare)
+        let victim = leaving
+            .into_iter()
+            .find(is_spare)
             .or(full.filter(is_spare))
             .or_else(|| worst().filter(is_spare))
             .or_else(|| any_spare().filter(|_| !servers.iter().all(is_spare)))?;

@@ -117,6 +117,8 @@ impl ChunkServers {
         let releasing = self.servers.iter().filter(|(id, _)| cx.state.admin_state(**id) == AdminState::Releasing);
         let site_of = |id: &CsId| cx.state.sites().site_of(*id);
         let going: u64 = releasing
+            // A server that is down keeps its last figure, also after its replicas have been rebuilt elsewhere.
+            .filter(|(id, _)| cx.state.replicas_on(**id) > 0)
             .filter(|(id, _)| site.is_none() || site_of(id) == site_of(cs))
             .map(|(_, s)| s.space.allocated)
             .sum();
