@@ -23,7 +23,7 @@ const COMPONENTS: &[(&str, &str)] = &[
     ),
     (
         "crates/metadata/meta",
-        "limits reserved_names budget background backlog config chunk_set context requests log divergence members web_tokens capacity observations hold \
+        "limits reserved_names budget holders background backlog config chunk_set context requests log divergence members web_tokens capacity observations hold \
          servers ledger sessions volumes owner_quotas details attr_caches leases freeze fences displaced views joins takeovers bases suspects maps grants \
          directories namespace snapshots clients recovery salvage encoding ha nodes relays permissions tokens census risks reporting \
          grace_periods volume_status dispatcher",

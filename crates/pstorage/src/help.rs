@@ -53,7 +53,7 @@ const COMMON_NOTES: &str = "Examples:
 
 /// Each heading of the full page with its commands. The older names follow them.
 const GROUPS: [(&str, &str); 9] = [
-    ("Everyday commands", "status volume backup mirror mount share fs attr ha event top help"),
+    ("Everyday commands", "status space volume backup mirror mount share fs attr ha event top help"),
     ("Setting up", "dev init join token host site disk service discover dissolve"),
     ("Operating", "maintenance config jobs scrub encode upgrade shutdown startup metadata trash"),
     ("Monitoring and testing", "web notify stat report bench hwflush-check"),

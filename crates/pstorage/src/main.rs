@@ -27,7 +27,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use files::{attributes, encode, fs, locks, mount, share};
 use invocation::Invocation;
 use lifecycle::logging;
-use monitoring::{bench, events, notify, report, stat, status, web};
+use monitoring::{bench, events, notify, report, space, stat, status, web};
 use nodes::{agent, group, ha, lock, node};
 use older::Older;
 use session::{cluster, find};
@@ -126,6 +126,7 @@ enum Command {
     Fs(fs::Fs),
     /// Show whether data is safe and available, and what to do next.
     Status(status::Status),
+    Space(space::Space),
     Stat(stat::Stat),
     Top(stat::Top),
     Web(web::Web),
@@ -257,6 +258,7 @@ fn main() -> ExitCode {
         Command::Discover(a) => return invocation.finish(discover::discover(&at, &a)),
         Command::Fs(a) => fs::fs(&at, a),
         Command::Status(a) => return invocation.finish(status::status(&at, &a)),
+        Command::Space(a) => space::space(&at, &a),
         Command::Stat(a) => stat::stat(&at, &a),
         Command::Top(a) => stat::top(&at, &a),
         Command::Web(a) => web::web(&at, &a),

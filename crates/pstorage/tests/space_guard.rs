@@ -56,7 +56,7 @@ const DECISIONS: [(&str, Decision); 23] = [
     ("admin/manage/src/hosts/removal.rs", Guarded("admin/manage/src/hosts/removal.rs", ".need_of_removal(")),
     ("admin/manage/src/hosts/replicas.rs", Guarded("admin/manage/src/hosts/replicas.rs", "Estimate::for_all_data(")),
     ("admin/manage/src/layout.rs", Guarded("admin/manage/src/layout_space.rs", ".confirm_in(")),
-    ("admin/manage/src/retained.rs", Guarded("admin/manage/src/layout_space.rs", "retained::walk(")),
+    ("admin/manage/src/retained.rs", Guarded("admin/manage/src/layout_space.rs", "holders::walk(")),
     ("admin/manage/src/servers.rs", Guarded("admin/manage/src/servers.rs", ".need_of_removal(")),
     ("admin/manage/src/volumes.rs", Guarded("admin/manage/src/volumes.rs", "layout_space::confirm(")),
     (
@@ -65,7 +65,7 @@ const DECISIONS: [(&str, Decision); 23] = [
     ),
     ("backup/backup-volumes/src/restore.rs", Guarded("backup/backup-volumes/src/restore.rs", ".within(")),
     ("csnap/csnap-engine/src/convert/copy.rs", Guarded("csnap/csnap-engine/src/convert.rs", "NewData {")),
-    ("filesystem/transfer/src/tree/fill.rs", Exempt("it shares the data of all but small files with their snapshot")),
+    ("filesystem/transfer/src/tree/fill.rs", Guarded("filesystem/transfer/src/tree/room.rs", "copied <= free")),
     ("filesystem/transfer/src/uploader.rs", Exempt("`fs put` and `fs cp` write like an application on a mount")),
     ("integrations/kubernetes/src/member/disks.rs", Exempt("it removes disks that are lost already")),
     ("volumes/volume-admin/src/copy/import.rs", Guarded("volumes/volume-admin/src/copy/import.rs", "NewData {")),

@@ -137,10 +137,12 @@ impl ManualCluster {
     }
     /// Creates and starts a small chunk server on a host of its own.
     pub fn add_cs(&mut self, n: usize) -> Result<()> {
-        self.ok(&format!(
-            "make-cs -a {} -r cs{n} --host h{n} --journal 72 --segment 16 --ring 4 --cache 4",
-            self.address(1)
-        ))?;
+        self.add_cs_with(n, "")
+    }
+    /// Like [`Self::add_cs`], with further arguments for `make-cs`.
+    pub fn add_cs_with(&mut self, n: usize, arguments: &str) -> Result<()> {
+        let sizes = "--journal 72 --segment 16 --ring 4 --cache 4";
+        self.ok(format!("make-cs -a {} -r cs{n} --host h{n} {sizes} {arguments}", self.address(1)).trim_end())?;
         self.start(&format!("cs{n}"))
     }
     /// Puts a file system of `mib` MiB under the chunk server `name`, which must not exist yet.

@@ -73,6 +73,7 @@ pub const SOAKS: &[Soak] = &[
     ignored("ha-stop", "e2e", "nodes", "stops_at_once").light().measures(),
     // It cuts a link for 0.2 s less than the failover budget, and allows no failover.
     ignored("two-sites", "e2e", "servers", "sites::database").alone().measures(),
+    ignored("space-breakdown", "e2e", "volumes", "holders::").alone().measures(),
     // The file system.
     e2e("databases", "databases").short("databases --rounds 2 --seconds 24"),
     ignored("directory-snapshots", "e2e", "mounts", "directory_snapshots::")

@@ -24,6 +24,7 @@ import { LEVELS, overviewPage } from "./pages/overview.js";
 import { scopedView } from "./pages/scoped.js";
 import { settingsPage } from "./pages/settings.js";
 import { sharesPage } from "./pages/shares.js";
+import { spacePage } from "./pages/space.js";
 import { volumePage } from "./pages/volume.js";
 import { volumesPage } from "./pages/volumes.js";
 import { askOtherTabs, logOut } from "./tabs.js";
@@ -33,6 +34,7 @@ const NAVIGATION = {
   overview: overviewPage,
   volumes: volumesPage,
   files: filesPage,
+  space: spacePage,
   hosts: hostsPage,
   backups: backupsPage,
   mirrors: mirrorsPage,

@@ -21,6 +21,7 @@ const ICONS = {
   hosts: "M4 4h16v6H4zM4 14h16v6H4zM7.5 7h.1M7.5 17h.1",
   volumes: "M4 6c0-4 16-4 16 0s-16 4-16 0v12c0 4 16 4 16 0V6M4 12c0 4 16 4 16 0",
   files: "M3 5h6l2 3h10v11H3z",
+  space: "M12 3a9 9 0 1 0 9 9h-9V3ZM15.5 3.7a9 9 0 0 1 4.8 4.8h-4.8V3.7Z",
   shares: "M5 3h5l1.5 2H19v9H5zM12 14v5M4 19h16",
   iscsi: "M9 3v5M15 3v5M6 8h12v4a6 6 0 0 1-12 0V8ZM12 18v3",
   ha: "M12 3 4.5 6v6c0 4.5 3 7.5 7.5 9 4.5-1.5 7.5-4.5 7.5-9V6L12 3Z",

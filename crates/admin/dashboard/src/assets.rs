@@ -54,6 +54,7 @@ const ALL: &[(&str, &str)] = embed![
     "pages/share-actions.js",
     "pages/shares.js",
     "pages/snapshots.js",
+    "pages/space.js",
     "pages/users.js",
     "pages/volume-actions.js",
     "pages/volume-cells.js",

@@ -122,7 +122,7 @@ impl Files<'_> {
             }
             set_quota(link)?;
             let changed = match setter.apply(link, ino, &what)? {
-                Ok(()) if is_tree => setter.apply_below(link, root.clone())?,
+                Ok(()) if reached => setter.apply_below(link, root.clone())?,
                 Ok(()) => 1,
                 Err(MetaError::Invalid)
                     if change.chunk_log2.is_some() && layout::get(link, ino)?.0 == FileKind::File =>

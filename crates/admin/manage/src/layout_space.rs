@@ -125,12 +125,12 @@ fn measure(link: &mut Link, root: Entry, change: Change) -> Result<Vec<Group>> {
     let mut groups: Vec<Group> = Vec::new();
     let top = root.ino;
     let is_file = root.kind == FileKind::File;
-    crate::retained::walk(link, root, |_, entries| {
+    crate::holders::walk(link, root, |_, entries| {
         for file in inventory.leader().file_encodings(&tree::inodes(entries), None)? {
             let is_its_entry = |entry: &&Entry| entry.ino == file.ino && entry.kind == FileKind::File;
             let Some(entry) = entries.iter().find(is_its_entry) else { continue };
             let old = file.layout;
-            let new = change.of(old);
+            let new = crate::holders::change_for(entry, change).of(old);
             let replicated = if file.replicated == 0 || !may_need_replicas(&old, &new) {
                 0
             } else if entry.size < MEASURED_SIZE_MIN && entry.ino != top {

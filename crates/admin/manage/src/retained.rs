@@ -3,7 +3,8 @@
 
 use crate::Observer;
 use crate::encoding::Setter;
-use crate::files::tree::{self, Entry};
+use crate::files::tree::Entry;
+use crate::holders::find_bases;
 use crate::layout::{Change, FailureDomain, Layout};
 use crate::volumes::Volumes;
 use anyhow::Result;
@@ -11,10 +12,10 @@ use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
 use session::link::Link;
 use session::monitor::Connection;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use types::InodeId;
-use wire::names::{FileKind, MetaError};
+use wire::names::MetaError;
 use wire::volume::DIRECTORY;
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 
@@ -72,48 +73,9 @@ impl Volumes<'_> {
     }
 }
 
-/// Visits a tree as [`tree::walk`] does. Returns the retained files from which the visited files read, unless `visit` breaks.
-fn find_bases(
-    link: &mut Link,
-    root: Entry,
-    mut bases: Vec<BaseSummary>,
-    mut visit: impl FnMut(&mut Link, &[Entry]) -> Result<ControlFlow<()>>,
-) -> Result<Vec<BaseSummary>> {
-    let mut unseen = BTreeSet::from_iter(bases.iter().flat_map(|base| &base.clones).map(|(ino, _)| *ino));
-    let mut flow = ControlFlow::Continue(());
-    tree::walk(link, root, |link, entries| {
-        entries.iter().for_each(|entry| _ = unseen.remove(&entry.ino));
-        visit(link, entries).inspect(|result| flow = *result)
-    })?;
-    bases.retain(|base| flow.is_continue() && base.clones.iter().any(|(ino, _)| !unseen.contains(ino)));
-    Ok(bases)
-}
-
 /// Returns none if the leader's release does not list them.
-fn list(link: &Link) -> Result<Vec<BaseSummary>> {
+pub(crate) fn list(link: &Link) -> Result<Vec<BaseSummary>> {
     Ok(Leader::of(link)?.bases()?.into_iter().flatten().filter(|base| base.is_retained).collect())
-}
-
-/// Like [`tree::walk`], but ends with the retained files from which the files of the tree read.
-pub(crate) fn walk(
-    link: &mut Link,
-    root: Entry,
-    mut visit: impl FnMut(&mut Link, &[Entry]) -> Result<ControlFlow<()>>,
-) -> Result<()> {
-    let entry = |base: &BaseSummary| Entry {
-        ino: base.ino,
-        kind: FileKind::File,
-        size: base.size,
-        has_other_names: false,
-        path: label(base),
-    };
-    let all = list(link)?;
-    for batch in find_bases(link, root, all, &mut visit)?.chunks(wire::stripes::FILES_MAX) {
-        if visit(link, &Vec::from_iter(batch.iter().map(entry)))?.is_break() {
-            break;
-        }
-    }
-    Ok(())
 }
 
 /// Takes a change that a file or tree has received to the retained files from which it reads. Returns the number of changed
@@ -127,7 +89,7 @@ pub(crate) fn follow_clones(link: &mut Link, root: Entry, change: Change, observ
     }
     for base in find_bases(link, root, due, |_, _| Ok(ControlFlow::Continue(())))? {
         let (change, what) = (part(&base), format!("the retained {}", label(&base)));
-        match Setter::new(link, change, observer)?.apply(link, base.ino, &what) {
+        match Setter::new(link, change, observer)?.apply_to(link, base.ino, base.layout, &what) {
             Ok(Ok(())) => done += 1,
             Ok(Err(MetaError::NotFound)) => {}
             Ok(Err(e)) => observer.warn(&format!("cannot set {change} on {what}: {e}")),

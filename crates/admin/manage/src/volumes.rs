@@ -163,6 +163,7 @@ impl Volumes<'_> {
             settings.apply_to_data(link, &file, self.0.observer())?;
             if !settings.layout.is_empty() {
                 let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
+                Setter::new(link, settings.layout, self.0.observer())?.apply_below(link, entry.clone())?;
                 crate::retained::follow_clones(link, entry, settings.layout, self.0.observer())?;
             }
             Ok(file)

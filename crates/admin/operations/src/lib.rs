@@ -36,6 +36,7 @@ pub use operation::{Lane, Operation};
 pub use output::{Reply, Shape};
 pub use request::{Prepared, Server};
 pub use resources::hosts::hosts_and_upgrade;
+pub use resources::space::SpaceBreakdown;
 pub use values::ImpactId;
 
 use request::Call;

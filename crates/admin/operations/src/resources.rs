@@ -34,6 +34,7 @@ pub mod share_users;
 pub mod shares;
 pub mod sites;
 pub mod snapshots;
+pub mod space;
 pub mod stop_checks;
 pub mod target_state;
 pub mod targets;

@@ -7,6 +7,7 @@ mod advice;
 mod affected;
 pub mod backups;
 mod blocked_writes;
+pub mod breakdown;
 pub mod causes;
 pub mod changes;
 mod damage;

@@ -166,6 +166,14 @@ fn remedy_for_new_chunks(advice: Advice, NewChunks { layout, cause, .. }: NewChu
 }
 
 fn remedy_for_existing_chunks(advice: Advice) -> Remedy {
+    let r = &advice.snapshot.report;
+    // No file with a name asks for one replica, or its new chunks would be at risk too.
+    if r.norm > 1 && r.single > 0 && r.degraded + r.standby + r.blocked == 0 && r.cs.iter().all(|cs| cs.alive) {
+        let step = Step::SetAllReplicas((r.norm, r.min));
+        let cause = "Deleted files that snapshots or clones keep still ask for one replica";
+        let afterwards = "Afterwards, set any files again that should have other replicas";
+        return Remedy::new(step.clone(), format!("{cause}: run {}. {afterwards}", advice.run(&step)));
+    }
     let cause =
         "These chunks have no replica to spare, or several in one failure domain, and writes would wait for new ones:";
     let remedy = if advice.is_copying() {

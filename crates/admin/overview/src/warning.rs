@@ -121,6 +121,11 @@ impl Warning {
         self.parts.contains(part)
     }
 
+    /// Puts a sentence before the remedy.
+    pub(crate) fn start_remedy_with(&mut self, sentence: &str) {
+        self.remedy = Some(self.remedy.take().map_or(sentence.into(), |remedy| format!("{sentence}. {remedy}")));
+    }
+
     /// Appends a sentence to the finding.
     pub fn add_effect(&mut self, effect: &str) {
         self.finding += &format!(". {effect}");

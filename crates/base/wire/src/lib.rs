@@ -24,6 +24,7 @@ pub mod ha;
 pub mod health;
 pub mod held_leases;
 pub mod hello;
+pub mod holders;
 pub mod integrity;
 pub mod jobs;
 pub mod load;

@@ -223,6 +223,7 @@ impl VolumeMsg {
         match self {
             Self::Report(m) => m.is_admin(),
             Self::Store(m) => m.is_admin(),
+            Self::Holders(m) => m.is_reply(),
             Self::Volumes { .. }
             | Self::Chunks { .. }
             | Self::NotLeader

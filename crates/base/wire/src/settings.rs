@@ -212,6 +212,14 @@ pub const MEMORY_LIMIT: Setting = Setting {
     description: "MiB of memory that the metadata may use on each metadata server. At the limit, creating files fails \
          with ENOSPC. 0 means half of the memory of the leader's host, or less if that host has a small memory budget.",
 };
+/// Whether quotas count unusually large metadata.
+pub const QUOTA_METADATA: Setting = Setting {
+    name: "mds.quota.metadata",
+    default: 0,
+    range: (0, 1),
+    description: "1 counts large extended attributes, long symbolic links and many hard links towards quotas, because the \
+         metadata servers keep them in memory. 0 counts only files and their sizes.",
+};
 /// The total size of the file contents that are stored in inodes.
 pub const INLINE_BUDGET: Setting = Setting {
     name: "mds.memory.inline_budget",
@@ -301,13 +309,19 @@ pub struct InitialValue {
 }
 
 /// All values in which a new cluster differs from the defaults.
-pub const INITIAL_VALUES: [InitialValue; 6] = [
+pub const INITIAL_VALUES: [InitialValue; 7] = [
     InitialValue { setting: &MOUNT_METADATA, value: 1, needs_init: true, protection: None },
     InitialValue {
         setting: &STRICT_DOMAINS,
         value: 1,
         needs_init: false,
         protection: Some("writes that only one host has"),
+    },
+    InitialValue {
+        setting: &QUOTA_METADATA,
+        value: 1,
+        needs_init: false,
+        protection: Some("a user who fills the metadata servers' memory within a quota"),
     },
     InitialValue {
         setting: &POWER_LOSS_WAIT,
@@ -352,7 +366,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 38] = [
+pub const ALL: [Setting; 39] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -383,6 +397,7 @@ pub const ALL: [Setting; 38] = [
     PAUSED[0],
     PAUSED[4],
     POWER_LOSS_WAIT,
+    QUOTA_METADATA,
     LATENCY_GROWTH,
     MAX_OFFLINE_HOSTS,
     OFFLINE_TIMEOUT,

@@ -67,6 +67,8 @@ pub const ISCSI_GATEWAY_PURPOSE: &str = "iscsi";
 pub const FILE_COMMAND_PURPOSE: &str = "fs";
 /// The start of the names of the extended attributes in which the cluster keeps its own records.
 pub const XATTR_PREFIX: &str = "trusted.pstorage.";
+/// The start of the names of those records that mounts refuse to get or set.
+pub const SYSTEM_XATTR_PREFIX: &str = "system.pstorage.";
 /// With a client id in hexadecimal, the extended attribute of a store that records one of its processes.
 pub const PROCESS_XATTR_PREFIX: &str = "trusted.pstorage.process.";
 /// The directory below the root that holds one file per iSCSI target.
@@ -186,6 +188,7 @@ pub enum VolumeMsg {
     Mirrors(mirrors::MirrorListing),
     StatusRequest(status::StatusRequest),
     StatusReply(status::StatusReply),
+    Holders(crate::holders::HolderMsg),
 }
 
 impl VolumeMsg {
@@ -217,6 +220,7 @@ impl VolumeMsg {
                 status::AUDIT_LOG
             }
             VolumeMsg::StatusRequest(_) | VolumeMsg::StatusReply(_) => status::VOLUME_STATUS,
+            VolumeMsg::Holders(_) => crate::holders::HOLDER_MESSAGES,
             _ => Features::VOLUMES,
         }
     }

@@ -5,6 +5,7 @@ mod backup_schedules;
 mod bases;
 pub mod cut_off;
 mod deleted_volumes;
+mod holders;
 pub mod leader;
 mod mirrors;
 pub mod monitor;

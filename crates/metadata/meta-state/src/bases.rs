@@ -10,6 +10,7 @@ use crate::table::{self, BASE, KeyBuf, Row, RowError};
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, InodeId, Layout};
 use wire::bases::{BASES_LEVEL, PruneMark, Requirement};
+use wire::holders::HOLDERS_LEVEL;
 use wire::names::MetaOp;
 
 /// In the old content of a stripe's record, this id stands for the current content of a retained file. No snapshot has it.
@@ -48,6 +49,8 @@ pub enum BaseChange {
     Free { ino: InodeId, chunks: Vec<ChunkId> },
     /// Records that no snapshot shows this many current blocks of a retained file's stripe. Conversions then leave them out.
     PruneStripe { stripe: ChunkId, blocks: u32 },
+    /// Stops counting a file that was retained below feature level 18 towards quotas. Feature level 18.
+    Uncharge { ino: InodeId },
 }
 
 /// What the snapshots of a retained file contain.
@@ -117,6 +120,13 @@ impl<K: Kv> State<K> {
         self.snapshots.get(ino).is_some_and(|file| file.is_removed)
     }
 
+    /// Whether a retained file still counts in its former directory. Its clones count with their full sizes already.
+    pub fn must_be_uncharged(&self, ino: InodeId) -> bool {
+        self.is_retained(ino)
+            && self.feature_level() >= HOLDERS_LEVEL
+            && namespace::live(&self.kv, ino).is_some_and(|inode| inode.counting_directory().is_some())
+    }
+
     /// Returns `None` unless the file is retained.
     pub fn retained_content(&self, ino: InodeId) -> Option<RetainedContent> {
         let chunk_bytes = self.inode(ino).filter(|_| self.is_retained(ino))?.layout.chunk_bytes();
@@ -141,6 +151,9 @@ impl<K: Kv> State<K> {
     pub(crate) fn change_base(&mut self, change: &BaseChange, index: u64, time: i64) -> Option<()> {
         match *change {
             BaseChange::Protect { ino, protection } => self.protect(ino, protection, time),
+            BaseChange::Uncharge { ino } => {
+                self.must_be_uncharged(ino).then(|| self.namespace.uncharge(&mut self.kv, ino))
+            }
             BaseChange::Free { ino, ref chunks } => {
                 let content = self.retained_content(ino)?;
                 chunks.iter().for_each(|chunk| _ = self.free_unneeded(ino, content, *chunk, index));

@@ -578,6 +578,7 @@ impl Command {
             }
             Command::Encoding(crate::EncodingChange::Salvage { .. }) => wire::stripes::STRIPE_SALVAGE_LEVEL,
             Command::Encoding(_) | Command::Op { op: MetaOp::SetEncoding { .. }, .. } => wire::stripes::ENCODING_LEVEL,
+            Command::ChangeBase { change: crate::BaseChange::Uncharge { .. }, .. } => wire::holders::HOLDERS_LEVEL,
             Command::ChangeBase { .. } => wire::bases::BASES_LEVEL,
             Command::PurgeVolume { .. } => wire::volume::deleted::UNDELETE_LEVEL,
             Command::RecordAudit { .. } => wire::volume::status::AUDIT_LEVEL,

@@ -15,6 +15,7 @@ use crate::table::{self, system};
 use types::InodeId;
 use wire::directory_snapshots::{DIRECTORY_SNAPSHOTS_LEVEL, PREFIXES, SNAPSHOTS_NAME, is_in_snapshot};
 use wire::file_snapshots::{Change, Refusal};
+use wire::holders::HOLDERS_LEVEL;
 use wire::locks::LockResult;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::volume::backups::is_backup_base;
@@ -200,7 +201,13 @@ impl<K: Kv> State<K> {
             return Some(Err(MetaError::ReadOnly));
         }
         // A change of snapshots has a refusal of its own for a deleted file.
-        let may_name_deleted = matches!(op, MetaOp::Forget { .. } | MetaOp::ChangeSnapshots(_));
+        let may_name_deleted = match op {
+            MetaOp::Forget { .. } | MetaOp::ChangeSnapshots(_) => true,
+            MetaOp::SetLayout { .. } | MetaOp::SetTier { .. } | MetaOp::SetEncoding { .. } => {
+                self.feature_level() >= HOLDERS_LEVEL
+            }
+            _ => false,
+        };
         if !may_name_deleted && inodes.into_iter().any(|ino| self.is_set_aside(ino)) {
             return Some(Err(MetaError::NotFound));
         }

@@ -27,7 +27,8 @@ impl<K: Kv> State<K> {
         let inode = if self.namespace.owners.is_empty() { None } else { namespace::live(&self.kv, ino) }?;
         self.namespace.owner_directories(inode.parent).next()?;
         Some(
-            Owner::both(inode.uid, inode.gid).map(|owner| (owner, self.namespace.quotas_of_owner(inode.parent, owner))),
+            Owner::both(inode.uid, inode.gid)
+                .map(|owner| (owner, self.namespace.quotas_of_owner(&self.kv, inode.parent, owner))),
         )
     }
 
@@ -49,8 +50,8 @@ impl<K: Kv> State<K> {
     pub(crate) fn query_owner_quotas(&self, ino: InodeId, query: Query) -> Result<MetaOutcome, MetaError> {
         let directory = self.covering_directory(ino).ok_or(MetaError::NotFound)?;
         Ok(MetaOutcome::OwnerQuotas(Box::new(match query {
-            Query::List { after } => Reply::Page(self.namespace.list_owners(ino, after)),
-            Query::Of(owner) => Reply::Quotas(self.namespace.quotas_of_owner(directory, owner)),
+            Query::List { after } => Reply::Page(self.namespace.list_owners(&self.kv, ino, after)),
+            Query::Of(owner) => Reply::Quotas(self.namespace.quotas_of_owner(&self.kv, directory, owner)),
         })))
     }
 

@@ -432,7 +432,7 @@ const ROW_OVERHEAD: u64 = 80;
 /// The memory that an entry of a chunk index takes.
 const INDEX_ENTRY_BYTES: u64 = 32;
 /// The memory that the usage of a directory takes.
-const DIRECTORY_USAGE_BYTES: u64 = 120;
+const DIRECTORY_USAGE_BYTES: u64 = 152;
 
 impl State {
     /// Estimates the memory of the state in bytes.

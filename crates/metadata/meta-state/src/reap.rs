@@ -76,8 +76,10 @@ impl<K: Kv> State<K> {
         self.attachments.remove_file(&mut self.kv, ino);
         restores::forget(&mut self.kv, ino);
         self.snapshots.remove_file(&mut self.kv, ino).into_iter().for_each(|ino| self.free_inode(ino, index));
-        if self.is_retained(ino) && self.snapshots_of(ino).any(|snapshot| snapshot.is_for_directory()) {
+        if self.is_retained(ino) && self.is_kept_for_directory(ino) {
             self.namespace.set_aside(&mut self.kv, ino);
+        } else if self.must_be_uncharged(ino) {
+            self.namespace.uncharge(&mut self.kv, ino);
         }
     }
 

@@ -111,7 +111,7 @@ impl<K: Kv> State<K> {
     }
 
     /// Changes a record that the new history must not act on. Like [`Self::begin_restore`], it runs offline. The inode must exist,
-    /// and the attribute must be within the limits.
+    /// and the attribute must be one of the cluster's own and within the limits.
     pub fn set_xattr_offline(&mut self, ino: InodeId, name: &str, value: Vec<u8>) {
         namespace::put_xattr(&mut self.kv, ino, name.as_bytes(), value);
     }

@@ -54,6 +54,7 @@ mod grace_periods;
 mod grants;
 mod ha;
 mod hold;
+mod holders;
 mod joins;
 mod leases;
 mod ledger;

@@ -22,7 +22,7 @@ use terminal::exit::UNHEALTHY;
 
 Every chunk server verifies all its blocks and on-disk structures against their checksums, and compares its replicas with those
 on other servers. Corrupt data is repaired from another replica. A path includes everything that reading it needs: its
-snapshots, its snapshot store, and the bases of a clone. With paths, the figures cover only this scrub.
+snapshots with their deleted files, its snapshot store, and the bases of a clone. With paths, the figures cover only this scrub.
 
 Exit code 3 means that some data is unrecoverable, is awaiting repair, or could not be scrubbed because its server is down. Exit
 code 0 proves that the data is intact only with --wait or with paths.")]

@@ -4,6 +4,7 @@ pub mod bench;
 pub mod events;
 pub mod notify;
 pub mod report;
+pub mod space;
 pub mod stat;
 pub mod status;
 pub mod web;

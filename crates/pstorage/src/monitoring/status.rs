@@ -6,7 +6,7 @@ use overview::retained::Retained;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
 use overview::volumes::Totals;
-use overview::{Verdict, metadata, nodes, resources, risks, space, stripes, view};
+use overview::{Verdict, breakdown, metadata, nodes, resources, risks, space, stripes, view};
 use session::cluster::ClusterSpec;
 use session::find;
 use session::link::Link;
@@ -24,6 +24,8 @@ use wire::status::{ClusterReport, CsState};
 const GATEWAYS_SHOWN: usize = 8;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which a cluster that is short of space must have been measured, or its largest holder is not named.
+const MEASURING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Show whether data is safe and available, and what to do next.
 #[derive(clap::Args)]
@@ -87,7 +89,11 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         }
         None => {}
     })?;
-    let v = evaluate(name, &snapshot);
+    let mut v = evaluate(name, &snapshot);
+    if breakdown::lacks_space(&v) {
+        let measured = manage::Cluster::new(at.clone()).with_timeout(MEASURING_TIMEOUT).space("/", 1).ok();
+        breakdown::start_advice_with(name, measured.as_ref().and_then(|all| all.parts.first()), &mut v);
+    }
     if a.json {
         println!("{}", to_json(&snapshot, &v, sealed));
     } else {

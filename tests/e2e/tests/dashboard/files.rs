@@ -25,6 +25,26 @@ fn offered_actions(b: &mut Browser) -> Result<Vec<String>> {
 }
 
 #[test]
+fn the_space_page_shows_what_holds_the_space_below_a_directory() -> Result<()> {
+    if !can_run() {
+        return Ok(());
+    }
+    let c = cluster::small("space")?;
+    c.sh(&format!(
+        "head -c 1M /dev/urandom >data; pstorage fs mkdir -p '/team/{ODD_NAME}'; pstorage fs put -q data '/team/{ODD_NAME}/file'
+        pstorage fs snapshot /team@monday; pstorage fs rm '/team/{ODD_NAME}/file'; pstorage volume import -q disk data --format raw"
+    ))?;
+    let mut b = cluster::browse(&c)?;
+    b.click("Space")?;
+    b.shows(&["Volume data", "Directory snapshots", "Overhead", "fs snapshot --delete", "disk"])?;
+    check_widths(&mut b, "space")?;
+    b.click("/team")?;
+    b.shows(&["Root / team", &format!("/team/{ODD_NAME}")])?;
+    ensure!(b.evaluate("document.querySelector('main img')")?.is_null(), "the page has interpreted the name");
+    Ok(())
+}
+
+#[test]
 fn a_directory_is_limited_snapshotted_and_rolled_back() -> Result<()> {
     if !can_run() {
         return Ok(());

@@ -26,7 +26,7 @@ fn server_of(c: &ManualCluster, shard: usize) -> Result<String> {
 }
 
 /// Changes every copy of a block that a stopped server has.
-fn corrupt(c: &ManualCluster, server: &str, block: &[u8]) -> Result<()> {
+pub fn corrupt(c: &ManualCluster, server: &str, block: &[u8]) -> Result<()> {
     let mut copies = 0;
     for path in c.sh(&format!("find {server} -type f"))?.lines().map(|path| c.path(path)) {
         let (stored, file) = (std::fs::read(&path)?, std::fs::File::options().write(true).open(&path)?);

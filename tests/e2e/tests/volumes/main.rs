@@ -23,6 +23,7 @@ mod fixture;
 mod full_cluster;
 mod guest_reserve;
 mod health_and_load;
+mod holders;
 mod host_outages;
 mod images;
 mod iscsi;

@@ -25,13 +25,13 @@ async function loadChildren(route, abort) {
   return { items, isComplete: !page.next };
 }
 
-function breadcrumbs(directory) {
+export function breadcrumbs(directory, link = directoryLink) {
   const names = directory.split("/").filter(Boolean);
   const crumb = (name, index) => {
     const isLast = index === names.length - 1;
-    return [h("span.slash", " / "), isLast ? name : directoryLink(`/${names.slice(0, index + 1).join("/")}`, name)];
+    return [h("span.slash", " / "), isLast ? name : link(`/${names.slice(0, index + 1).join("/")}`, name)];
   };
-  return names.length === 0 ? "Root" : [directoryLink("/", "Root"), names.map(crumb)];
+  return names.length === 0 ? "Root" : [link("/", "Root"), names.map(crumb)];
 }
 
 function usage(used, limit, format) {

@@ -130,7 +130,7 @@ struct State {
 impl Run<'_> {
     fn convert(&mut self, link: &mut Link, root: Entry, conversion: Conversion) -> anyhow::Result<()> {
         super::require_support(&mut self.leader)?;
-        crate::retained::walk(link, root, |link, entries| {
+        crate::holders::walk(link, root, |link, entries| {
             let files = entries.iter().filter(|entry| entry.kind == FileKind::File);
             let files =
                 files.filter(|file| !file.has_other_names || self.state.seen.insert(file.ino)).cloned().collect();

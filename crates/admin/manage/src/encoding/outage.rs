@@ -40,7 +40,7 @@ pub(crate) fn check_stop(
     let (mut leader, started, mut left) = (Leader::of(link)?, Instant::now(), stripe_count(status));
     let (mut has_disk_domain, mut broken) = (false, None);
     let root = Location { path: "/", inode: None }.entry(link)?;
-    crate::retained::walk(link, root, |_, entries| {
+    crate::holders::walk(link, root, |_, entries| {
         for file in leader.file_encodings(&tree::inodes(entries), None)?.iter().filter(|file| file.encoded > 0) {
             left = left.saturating_sub(file.encoded.into());
             has_disk_domain |= file.layout.domain == 0;

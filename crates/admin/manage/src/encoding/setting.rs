@@ -1,9 +1,9 @@
 //! Applies a change of the storage attributes, once the encoding that results has been checked.
 
 use super::{Encoding, Scheme};
-use crate::Observer;
 use crate::files::tree::{self, Entry};
 use crate::layout::{self, Change, FailureDomain, Layout};
+use crate::{Observer, holders};
 use anyhow::{Result, anyhow};
 use client::ClientOp;
 use session::leader::Leader;
@@ -16,7 +16,7 @@ use terminal::units;
 use types::InodeId;
 use wire::LeaseKind;
 use wire::details::Space;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::status::{CsReport, CsState};
 use wire::stripes::{ENCODING_LEVEL, FileEncoding, StripeMsg};
 
@@ -40,6 +40,17 @@ impl<'a> Setter<'a> {
             Ok(outcome) => layout::from_outcome(outcome)?.1,
             Err(e) => return Ok(Err(e)),
         };
+        self.apply_to(link, ino, old, what)
+    }
+
+    /// Like [`Self::apply`], for a file whose layout is known to be `old`.
+    pub fn apply_to(
+        &mut self,
+        link: &mut Link,
+        ino: InodeId,
+        old: Layout,
+        what: &str,
+    ) -> Result<Result<(), MetaError>> {
         let (change, new) = (self.change, self.change.of(old));
         self.check_layout(&old, &new, what)?;
         if let Some(file) = self.file_encoding_if(ino, is_decoded(&old, &new))? {
@@ -77,10 +88,11 @@ impl<'a> Setter<'a> {
             return Ok(());
         }
         let (top, mut growth) = (format!("`{}`", root.path), 0);
-        tree::walk(link, root, |link, entries| {
+        _ = holders::walk_own(link, root, |link, entries| {
             for file in self.leader.file_encodings(&tree::inodes(entries), None)? {
                 let Some(entry) = entries.iter().find(|entry| entry.ino == file.ino) else { continue };
-                let (new, what) = (self.change_for(entry).of(file.layout), format!("`{}`", entry.path));
+                let (new, what) =
+                    (holders::change_for(entry, self.change).of(file.layout), format!("`{}`", entry.path));
                 self.check_layout(&file.layout, &new, &what)?;
                 if is_decoded(&file.layout, &new) && decoding_growth(&file, &new) > 0 {
                     growth += decoding_growth(&file, &new);
@@ -92,18 +104,20 @@ impl<'a> Setter<'a> {
                 }
             }
             Ok(ControlFlow::Continue(()))
-        })
+        })?;
+        Ok(())
     }
 
-    /// Changes everything below a directory. Returns the number of inodes, including `root`.
+    /// Changes all that belongs to a directory or file, apart from `root` itself. Returns the number of inodes, including `root`.
     pub fn apply_below(&mut self, link: &mut Link, root: Entry) -> Result<u64> {
         let (bar, top, mut done) = (Progress::start(self.observer, "changed", 0), root.ino, 1);
-        tree::walk(link, root, |link, entries| {
+        _ = holders::walk_own(link, root, |link, entries| {
             self.observer.check_cancelled()?;
             let asked = if self.change.has_encoding() { tree::inodes(entries) } else { Vec::new() };
             let known = self.leader.file_encodings(&asked, None)?;
             for entry in entries.iter().filter(|entry| entry.ino != top) {
-                let (change, old) = (self.change_for(entry), known.iter().find(|file| file.ino == entry.ino));
+                let (change, old) =
+                    (holders::change_for(entry, self.change), known.iter().find(|file| file.ino == entry.ino));
                 done += u64::from(!change.is_empty());
                 for op in change.ops(entry.ino, old.map(|file| &file.layout)) {
                     link.submit(ClientOp::Meta { op, want: LeaseKind::None });
@@ -115,11 +129,6 @@ impl<'a> Setter<'a> {
             Ok(ControlFlow::Continue(()))
         })?;
         link.drain(0).map(|()| done)
-    }
-
-    /// Existing files keep their chunk size.
-    fn change_for(&self, entry: &Entry) -> Change {
-        Change { chunk_log2: self.change.chunk_log2.filter(|_| entry.kind == FileKind::Dir), ..self.change }
     }
 
     fn check_layout(&mut self, old: &Layout, new: &Layout, what: &str) -> Result<()> {

@@ -1,11 +1,12 @@
-//! Visits the files and directories of a tree in batches.
+//! Visits the files and directories of a tree in batches. Commands use [`crate::holders`], which also finds the data without a name.
 
 use anyhow::Result;
 use session::link::Link;
 use std::ops::ControlFlow;
 use transfer::path::DirReader;
-use types::InodeId;
-use wire::names::{Attr, FileKind};
+use types::{InodeId, Layout};
+use wire::holders::DataHolder;
+use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp};
 
 const BATCH: usize = wire::stripes::FILES_MAX;
 
@@ -17,12 +18,14 @@ pub(crate) struct Entry {
     pub has_other_names: bool,
     /// For messages.
     pub path: String,
+    /// The holder and the layout of a file that was not found through an entry. Queries for its attributes may fail.
+    pub unlisted: Option<(DataHolder, Layout)>,
 }
 
 impl Entry {
     pub fn new(attr: &Attr, path: String) -> Entry {
         let has_other_names = attr.kind == FileKind::File && attr.nlink > 1;
-        Entry { ino: attr.ino, kind: attr.kind, size: attr.size, has_other_names, path }
+        Entry { ino: attr.ino, kind: attr.kind, size: attr.size, has_other_names, path, unlisted: None }
     }
 }
 
@@ -37,7 +40,7 @@ pub(crate) fn walk(
     mut visit: impl FnMut(&mut Link, &[Entry]) -> Result<ControlFlow<()>>,
 ) -> Result<()> {
     let (mut batch, mut directories) = (vec![root], Vec::new());
-    let mut reading: Option<(DirReader, String)> = None;
+    let mut reading: Option<(DirReader, Entry)> = None;
     loop {
         let has_more = reading.is_some() || !directories.is_empty();
         if batch.len() >= BATCH || !has_more {
@@ -45,8 +48,8 @@ pub(crate) fn walk(
                 return Ok(());
             }
             directories.extend(batch.drain(..).filter(|entry| entry.kind == FileKind::Dir));
-        } else if let Some((pages, path)) = &mut reading {
-            let Some(entries) = pages.next(link)? else {
+        } else if let Some((pages, Entry { ino, path, .. })) = &mut reading {
+            let Some(entries) = next_page(link, pages, *ino)? else {
                 reading = None;
                 continue;
             };
@@ -55,7 +58,15 @@ pub(crate) fn walk(
                 batch.push(Entry::new(&entry.attr, path));
             }
         } else {
-            reading = directories.pop().map(|directory| (DirReader::of(directory.ino), directory.path));
+            reading = directories.pop().map(|directory| (DirReader::of(directory.ino), directory));
         }
+    }
+}
+
+/// A directory that has been deleted in the meantime has no further entries.
+fn next_page(link: &mut Link, pages: &mut DirReader, ino: InodeId) -> Result<Option<Vec<DirEntry>>> {
+    match pages.next(link) {
+        Err(_) if link.meta(MetaOp::Getattr { ino })? == Err(MetaError::NotFound) => Ok(None),
+        result => result,
     }
 }

@@ -2,17 +2,20 @@
 
 use super::{Policy, records};
 use crate::Observer;
-use anyhow::{Context, Result};
+use crate::files::Location;
+use crate::files::tree::Entry;
+use crate::holders;
+use anyhow::Result;
 use client::{ClientAnswer, ClientError, ClientOp};
 use session::link::Link;
 use session::monitor::{Monitor, Snapshot};
 use std::collections::BTreeSet;
-use transfer::path::DirReader;
-use types::{InodeId, Layout, LayoutChange};
+use std::ops::ControlFlow;
+use types::{Layout, LayoutChange};
 use volume::ROOT;
 use volume_admin::budget::Estimate;
 use wire::LeaseKind;
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::sites::SitesReport;
 use wire::space::SpaceReport;
 use wire::status::{ClusterReport, CsReport, CsState};
@@ -174,9 +177,9 @@ pub(super) fn raise(link: &mut Link, observer: &dyn Observer) -> Result<bool> {
     };
     observer
         .status(&format!("raising the replicas from {}:{} to {}:{}", policy.replicas.0, policy.replicas.1, to.0, to.1));
-    let mut pass = Pass { link, from: policy.replicas, to, has_changed: false };
+    let mut pass = Pass { from: policy.replicas, to, has_changed: false };
     for _ in 0..PASSES_MAX {
-        pass.run()?;
+        pass.run(link)?;
         if !std::mem::take(&mut pass.has_changed) {
             break;
         }
@@ -186,57 +189,38 @@ pub(super) fn raise(link: &mut Link, observer: &dyn Observer) -> Result<bool> {
 }
 
 /// Changes all files and directories whose replicas are a stage from `from` up to `to`.
-struct Pass<'a> {
-    link: &'a mut Link,
+struct Pass {
     from: (u8, u8),
     to: (u8, u8),
     has_changed: bool,
 }
 
-impl Pass<'_> {
+impl Pass {
     /// A directory is changed before it is listed, so that a file which is created meanwhile inherits the new layout.
-    fn run(&mut self) -> Result<()> {
-        self.change(&[ROOT])?;
-        let mut directories = vec![ROOT];
-        while let Some(directory) = directories.pop() {
-            let mut pages = DirReader::of(directory);
-            while let Some(entries) = pages.next(self.link).or_else(|e| self.unless_deleted(directory, e))? {
-                let of_kind = |kind| entries.iter().filter(move |e| e.attr.kind == kind).map(|e| e.attr.ino);
-                let inodes: Vec<InodeId> = of_kind(FileKind::Dir).chain(of_kind(FileKind::File)).collect();
-                inodes.chunks(BATCH).try_for_each(|batch| self.change(batch))?;
-                directories.extend(of_kind(FileKind::Dir));
-            }
-        }
-        // A deleted file whose snapshots remain for clones is in no directory.
-        let snapshotted = Monitor::of(&self.link.at, &self.link.group).poll_with_space()?.snapshotted;
-        let files = snapshotted.context("failed to list the files that have snapshots")?;
-        let retained = Vec::from_iter(files.iter().filter(|file| file.retained > 0).map(|file| file.ino));
-        retained.chunks(BATCH).try_for_each(|batch| self.change(batch))
+    fn run(&mut self, link: &mut Link) -> Result<()> {
+        let root = Location { path: "/", inode: Some(ROOT) }.entry(link)?;
+        holders::walk(link, root, |link, entries| {
+            entries.chunks(BATCH).try_for_each(|batch| self.change(link, batch)).map(ControlFlow::Continue)
+        })
     }
 
-    fn unless_deleted<T>(&mut self, ino: InodeId, error: anyhow::Error) -> Result<Option<T>> {
-        if self.link.meta(MetaOp::Getattr { ino })? == Err(MetaError::NotFound) { Ok(None) } else { Err(error) }
-    }
-
-    fn submit(&mut self, op: MetaOp) -> u64 {
-        self.link.submit(ClientOp::Meta { op, want: LeaseKind::None })
-    }
-
-    fn change(&mut self, inodes: &[InodeId]) -> Result<()> {
-        let tickets: Vec<u64> = inodes.iter().map(|ino| self.submit(MetaOp::Getattr { ino: *ino })).collect();
-        for (ticket, ino) in tickets.into_iter().zip(inodes) {
-            let replicas = match self.link.wait(ticket)? {
-                Ok(ClientAnswer::Meta(MetaOutcome::Attr { layout, .. })) => (layout.norm, layout.min),
-                Ok(_) | Err(ClientError::Meta(MetaError::NotFound)) => continue,
-                Err(e) => return Err(e.into()),
+    fn change(&mut self, link: &mut Link, entries: &[Entry]) -> Result<()> {
+        let submit = |link: &mut Link, op| link.submit(ClientOp::Meta { op, want: LeaseKind::None });
+        let tickets = Vec::from_iter(entries.iter().map(|entry| submit(link, MetaOp::Getattr { ino: entry.ino })));
+        for (ticket, entry) in tickets.into_iter().zip(entries) {
+            let layout = match (link.wait(ticket)?, entry.unlisted) {
+                (Ok(ClientAnswer::Meta(MetaOutcome::Attr { layout, .. })), _) | (_, Some((_, layout))) => layout,
+                (Ok(_) | Err(ClientError::Meta(MetaError::NotFound)), None) => continue,
+                (Err(e), None) => return Err(e.into()),
             };
+            let replicas = (layout.norm, layout.min);
             if STAGES.contains(&replicas) && (self.from..self.to).contains(&replicas) {
                 let change = LayoutChange { replicas: Some(self.to), ..LayoutChange::default() };
-                self.submit(MetaOp::SetLayout { ino: *ino, change });
+                submit(link, MetaOp::SetLayout { ino: entry.ino, change });
                 self.has_changed = true;
             }
         }
-        self.link.drain(0)
+        link.drain(0)
     }
 }
 

@@ -1,16 +1,19 @@
 //! Scrubs every replica and shard of a file or directory tree, and of the files from which those read.
 
 use super::sources::{self, Dependencies, Located};
-use crate::Observer;
+use crate::files::tree::Entry;
+use crate::{Observer, holders};
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientOp};
 use serde::Serialize;
 use session::link::Link;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::time::Duration;
-use transfer::path::{DirReader, attributes};
+use transfer::path::attributes;
 use types::{ChunkId, CsId, InodeId, Member, ReplicaId};
 use wire::file_snapshots::SnapshotId;
+use wire::holders::DataHolder;
 use wire::integrity::{ChunkScrub, ReplicaComparison};
 use wire::names::FileKind;
 use wire::stripes::shard_number;
@@ -28,7 +31,7 @@ pub struct Total {
     pub files: u64,
     /// Files that were removed during the scrub.
     pub removed_files: u64,
-    /// The bases of clones and the snapshot stores that were scrubbed in addition.
+    /// The bases of clones, the snapshot stores and the deleted files that were scrubbed in addition.
     pub dependencies: u64,
     pub chunks: u64,
     /// Chunks and stripes that are lost, or have too few usable replicas or shards.
@@ -107,6 +110,8 @@ struct Chunk {
     unresponsive: BTreeSet<CsId>,
     /// Those of `done` that are unclean or corrupt as a whole.
     unusable: BTreeSet<Member>,
+    /// The members whose replicas do not exist, because they have never been written.
+    unwritten: BTreeSet<Member>,
 }
 impl Chunk {
     fn is_member(&self, member: Member, found: ReplicaId) -> bool {
@@ -117,8 +122,12 @@ impl Chunk {
     }
     /// Returns the members that have yet to be scrubbed.
     fn remaining(&self) -> Vec<Member> {
-        let left = |m: &&Member| !self.done.contains(m) && !self.unresponsive.contains(&m.cs);
-        self.members.iter().filter(left).copied().collect()
+        self.unscrubbed().filter(|member| !self.unresponsive.contains(&member.cs)).collect()
+    }
+    /// A chunk that no member has written has nothing to scrub.
+    fn unscrubbed(&self) -> impl Iterator<Item = Member> {
+        let is_empty = self.data_shards.is_none() && self.members.iter().all(|member| self.unwritten.contains(member));
+        self.members.iter().copied().filter(move |member| !is_empty && !self.done.contains(member))
     }
     /// Whether too few members can serve reads, even if those that could not be scrubbed are intact.
     fn is_unreadable(&self) -> bool {
@@ -127,12 +136,11 @@ impl Chunk {
     }
     /// Returns the servers whose replicas could not be scrubbed.
     fn missing(&self) -> impl Iterator<Item = CsId> {
-        self.members.iter().filter(|m| !self.done.contains(m)).map(|m| m.cs)
+        self.unscrubbed().map(|member| member.cs)
     }
 }
 
-struct Inspection<'a> {
-    link: &'a mut Link,
+struct PathScrub<'a> {
     observer: &'a dyn Observer,
     dependencies: Dependencies,
     on_progress: &'a mut dyn FnMut(&PathProgress),
@@ -151,10 +159,9 @@ pub(super) fn inspect(
     path: &str,
     on_progress: &mut dyn FnMut(&PathProgress),
 ) -> Result<PathReport> {
-    let top = attributes(link, path)?;
-    let mut i = Inspection {
+    let root = Entry::new(&attributes(link, path)?, path.into());
+    let mut scrub = PathScrub {
         dependencies: Dependencies::default(),
-        link,
         observer,
         on_progress,
         bytes_done: 0,
@@ -163,57 +170,60 @@ pub(super) fn inspect(
         missing: BTreeMap::new(),
         seen: BTreeSet::new(),
     };
-    if top.kind == FileKind::Dir {
-        i.scrub_tree(top.ino)?;
-    } else if top.kind == FileKind::File {
-        i.scrub_files(vec![top.ino])?;
-    }
-    i.scrub_dependencies()?;
-    i.report()
+    _ = holders::walk_own(link, root, |link, entries| scrub.scrub_entries(link, entries).map(ControlFlow::Continue))?;
+    scrub.scrub_dependencies(link)?;
+    scrub.report(link)
 }
 
-impl Inspection<'_> {
-    fn scrub_tree(&mut self, top: InodeId) -> Result<()> {
-        let mut todo = vec![top];
-        let mut files = vec![];
-        while let Some(dir) = todo.pop() {
-            let mut pages = DirReader::of(dir);
-            while let Some(entries) = pages.next(self.link)? {
-                for a in entries.into_iter().map(|e| e.attr) {
-                    match a.kind {
-                        FileKind::Dir => todo.push(a.ino),
-                        FileKind::File if a.nlink < 2 || self.seen.insert(a.ino) => files.push(a.ino),
-                        _ => {}
-                    }
-                    if files.len() >= FILES_PER_BATCH {
-                        self.scrub_files(std::mem::take(&mut files))?;
-                    }
-                }
+impl PathScrub<'_> {
+    fn scrub_entries(&mut self, link: &mut Link, entries: &[Entry]) -> Result<()> {
+        let mut files = Vec::new();
+        let mut others = Vec::new();
+        let is_new = |entry: &&Entry| !entry.has_other_names || self.seen.insert(entry.ino);
+        for entry in entries.iter().filter(|entry| entry.kind == FileKind::File).filter(is_new) {
+            match entry.unlisted.map(|(holder, _)| holder) {
+                None => files.push(entry.ino),
+                Some(
+                    DataHolder::Volume
+                    | DataHolder::File
+                    | DataHolder::DeletedVolume
+                    | DataHolder::OpenDeletedFile
+                    | DataHolder::DirectorySnapshot,
+                ) => others.push(entry.ino),
+                // They are scrubbed at the end, once for all files that read from them.
+                Some(DataHolder::CsnapStore | DataHolder::CloneBase) => {}
+                // These share the chunks of their file.
+                Some(DataHolder::Snapshot | DataHolder::BackupSnapshot | DataHolder::MirrorSnapshot) => {}
+                Some(DataHolder::Removal) => {}
             }
         }
-        self.scrub_files(files)
+        self.total.files += files.len() as u64;
+        self.total.dependencies += others.len() as u64;
+        for batch in files.chunks(FILES_PER_BATCH) {
+            self.total.removed_files += self.scrub_files(link, batch)?;
+        }
+        others.chunks(FILES_PER_BATCH).try_for_each(|batch| self.scrub_files(link, batch).map(drop))
     }
 
-    fn scrub_files(&mut self, files: Vec<InodeId>) -> Result<()> {
-        self.total.files += files.len() as u64;
-        self.dependencies.add_files(self.link, &files)?;
-        self.total.removed_files += self.scrub_sources(files.into_iter().map(SnapshotId::current).collect())?;
-        Ok(())
+    /// Returns the number of files that had been removed.
+    fn scrub_files(&mut self, link: &mut Link, files: &[InodeId]) -> Result<u64> {
+        self.dependencies.add_files(link, files)?;
+        self.scrub_sources(link, files.iter().copied().map(SnapshotId::current).collect())
     }
 
     /// Scrubs the bases and snapshot stores from which the scrubbed files read.
-    fn scrub_dependencies(&mut self) -> Result<()> {
+    fn scrub_dependencies(&mut self, link: &mut Link) -> Result<()> {
         let sources = std::mem::take(&mut self.dependencies).into_sources();
-        self.total.dependencies = sources.len() as u64;
-        sources.chunks(FILES_PER_BATCH).try_for_each(|batch| self.scrub_sources(batch.to_vec()).map(drop))
+        self.total.dependencies += sources.len() as u64;
+        sources.chunks(FILES_PER_BATCH).try_for_each(|batch| self.scrub_sources(link, batch.to_vec()).map(drop))
     }
 
     /// Scrubs all chunks of these sources, including members that join during the scrub. Returns the number of sources that
     /// had been removed.
-    fn scrub_sources(&mut self, mut open: Vec<SnapshotId>) -> Result<u64> {
+    fn scrub_sources(&mut self, link: &mut Link, mut open: Vec<SnapshotId>) -> Result<u64> {
         let (mut known, mut removed) = (BTreeMap::<ChunkId, Chunk>::new(), 0);
         for round in 0..MAX_ROUNDS {
-            let gone = self.locate(&mut open, &mut known)?;
+            let gone = self.locate(link, &mut open, &mut known)?;
             if round == 0 {
                 removed = gone;
                 self.total.chunks += known.len() as u64;
@@ -223,7 +233,7 @@ impl Inspection<'_> {
             if left.is_empty() {
                 break;
             }
-            self.scrub_replicas(left, &mut known)?;
+            self.scrub_replicas(link, left, &mut known)?;
         }
         for cs in known.values().flat_map(Chunk::missing) {
             *self.missing.entry(cs).or_default() += 1;
@@ -234,8 +244,13 @@ impl Inspection<'_> {
 
     /// Fetches the chunks and views of `sources`, and drops those that were removed or have no chunks. Returns the number of
     /// removed ones.
-    fn locate(&mut self, sources: &mut Vec<SnapshotId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
-        let (all, mut gone, mut found) = (sources::locate(self.link, sources)?, 0, BTreeSet::new());
+    fn locate(
+        &mut self,
+        link: &mut Link,
+        sources: &mut Vec<SnapshotId>,
+        known: &mut BTreeMap<ChunkId, Chunk>,
+    ) -> Result<u64> {
+        let (all, mut gone, mut found) = (sources::locate(link, sources)?, 0, BTreeSet::new());
         for (source, located) in std::mem::take(sources).into_iter().zip(all) {
             gone += u64::from(located.is_none());
             let located = located.unwrap_or_default();
@@ -253,22 +268,27 @@ impl Inspection<'_> {
     }
 
     /// Scrubs these replicas with bounded concurrency.
-    fn scrub_replicas(&mut self, mut left: Vec<(ChunkId, Member)>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<()> {
+    fn scrub_replicas(
+        &mut self,
+        link: &mut Link,
+        mut left: Vec<(ChunkId, Member)>,
+        known: &mut BTreeMap<ChunkId, Chunk>,
+    ) -> Result<()> {
         let mut requests = BTreeMap::new();
         while !left.is_empty() || !requests.is_empty() {
             while let (true, Some((chunk, m))) = (requests.len() < MAX_IN_FLIGHT, left.last().copied()) {
                 left.pop();
-                let t = self.link.submit(ClientOp::Inspect { cs: m.cs, chunk });
+                let t = link.submit(ClientOp::Inspect { cs: m.cs, chunk });
                 requests.insert(t, (chunk, m));
             }
             self.observer.check_cancelled()?;
-            self.link.poll(Duration::from_millis(50))?;
+            link.poll(Duration::from_millis(50))?;
             (self.on_progress)(&PathProgress {
                 totals: &self.total,
                 bytes_done: self.bytes_done,
                 bytes_found: self.bytes_found,
             });
-            for (t, a) in self.link.take_completed() {
+            for (t, a) in link.take_completed() {
                 let Some((id, m)) = requests.remove(&t) else { continue };
                 let ClientAnswer::Inspected { look, silent } = a? else { bail!("unexpected reply to a scrub request") };
                 let Some(chunk) = known.get_mut(&id) else { continue };
@@ -277,6 +297,9 @@ impl Inspection<'_> {
                 let silent = silent || !look.ended && look.pending == 0;
                 if silent {
                     chunk.unresponsive.insert(m.cs);
+                }
+                if !silent && look.copy == ReplicaId::default() && !look.given_up {
+                    chunk.unwritten.insert(m);
                 }
                 let is_member = chunk.is_member(m, look.copy);
                 if is_member || look.found > 0 {
@@ -293,8 +316,8 @@ impl Inspection<'_> {
         Ok(())
     }
 
-    fn report(self) -> Result<PathReport> {
-        let servers = if self.missing.is_empty() { vec![] } else { self.link.status()?.cs };
+    fn report(self, link: &mut Link) -> Result<PathReport> {
+        let servers = if self.missing.is_empty() { vec![] } else { link.status()?.cs };
         let describe = |(id, chunks)| MissingServer {
             id,
             address: servers.iter().find(|server| server.id == id).map(|server| server.addr.clone()),

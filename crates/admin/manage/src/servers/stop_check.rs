@@ -3,7 +3,7 @@
 use super::planned_stop::{Obstacle, PlannedStop};
 use crate::files::Location;
 use crate::hosts::Host;
-use crate::{encoding, layout, retained};
+use crate::{encoding, holders, layout};
 use anyhow::{Result, bail};
 use session::leader::Leader;
 use session::link::Link;
@@ -49,7 +49,7 @@ pub(super) fn check(link: &mut Link, cluster: &str, hosts: &[Host], which: &[&st
 fn search_replicas(link: &mut Link, stop: &PlannedStop<'_>) -> Result<Option<Obstacle>> {
     let (stopping, usable, started, mut found) = (stop.stopping(), stop.usable(), Instant::now(), None);
     let root = Location { path: "/", inode: None }.entry(link)?;
-    retained::walk(link, root, |link, entries| {
+    holders::walk(link, root, |link, entries| {
         for entry in entries {
             if found.is_none() && started.elapsed() > SEARCH_TIME {
                 found = Some(Obstacle::UncheckedReplicas);

@@ -3,7 +3,7 @@
 use super::{ADMINISTRATOR, UNSCOPED};
 use crate::Operation;
 use crate::effect::{acts, destroys, reads};
-use crate::resources::{cluster_settings, disks, hosts, jobs, scrubs, sites, stop_checks, upgrade};
+use crate::resources::{cluster_settings, disks, hosts, jobs, scrubs, sites, space, stop_checks, upgrade};
 
 pub fn add(all: &mut Vec<Operation>) {
     operations! { all, "hosts":
@@ -75,6 +75,9 @@ pub fn add(all: &mut Vec<Operation>) {
         "POST /scrub", start_scrub, UNSCOPED, scrubs::start,
             ["scrub"], acts("Start a scrub of the cluster"),
             "Start to verify all stored data, and to repair corruption. Warning: a repeated request starts another scrub.";
+        "GET /space/breakdown", get_space_breakdown, UNSCOPED, space::get,
+            ["space"], reads(),
+            "Show what holds the used disk space, by volume and directory. The time that it takes grows with the number of chunks.";
         "GET /sites", list_sites, UNSCOPED, sites::list,
             ["site list"], reads(),
             "List the sites by name, and whether the cluster would survive the loss of each.";

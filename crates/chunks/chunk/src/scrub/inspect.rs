@@ -73,7 +73,11 @@ impl Scrubber {
         let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.polled_at = cx.now).is_some();
         let progress = match cx.store().replica(chunk).map(|c| c.replica) {
             _ if known => self.inspection_progress(cx, key),
-            None => ChunkScrub { life: incarnation, ended: true, given_up: true, ..ChunkScrub::default() },
+            None => {
+                // An initial replica is absent until its first write.
+                let given_up = !cx.member(chunk).may_be_absent(chunk);
+                ChunkScrub { life: incarnation, ended: true, given_up, ..ChunkScrub::default() }
+            }
             Some(replica) if all.len() >= INSPECTIONS_MAX => {
                 ChunkScrub { life: incarnation, copy: replica, queued: true, ..ChunkScrub::default() }
             }

@@ -16,6 +16,7 @@ use wire::admin::AdminMsg;
 use wire::directories::DirectoryMsg;
 use wire::events::Kind;
 use wire::health::HealthMsg;
+use wire::holders::{HolderMsg, ReplicaSize};
 use wire::jobs::Job;
 use wire::server::EndedSessions;
 use wire::settings::TRASH_HOURS;
@@ -79,9 +80,8 @@ impl Router {
                 paths::on_check_message(cx, self.link.leader(), is_serving, from, message);
             }
             (Msg::Volume(message), _) => {
-                if let VolumeMsg::QueryUsage(chunks) = *message {
-                    let usage = chunks.iter().take(USAGE_CHUNKS_MAX).map(|chunk| cx.store().allocated_bytes(*chunk));
-                    cx.send(from, VolumeMsg::Usage(usage.collect()).into());
+                if let Some(reply) = measure(cx, &message) {
+                    cx.send(from, reply.into());
                 }
             }
             (Msg::Directory(message), NodeId::Mds(_)) if !cx.storage.has_failed() => {
@@ -300,5 +300,24 @@ impl Router {
                 }
             }
         }
+    }
+}
+
+/// Answers a query for the sizes of replicas.
+fn measure(cx: &Context, query: &VolumeMsg) -> Option<VolumeMsg> {
+    let store = cx.store();
+    match query {
+        VolumeMsg::QueryUsage(chunks) => {
+            let usage = chunks.iter().take(USAGE_CHUNKS_MAX).map(|chunk| store.allocated_bytes(*chunk));
+            Some(VolumeMsg::Usage(usage.collect()))
+        }
+        VolumeMsg::Holders(HolderMsg::Measure(chunks)) => {
+            let size =
+                |chunk| ReplicaSize { current: store.allocated_bytes(chunk), old: store.old_content_bytes(chunk) };
+            let sizes = chunks.iter().copied().take(USAGE_CHUNKS_MAX).map(size).collect();
+            let space = cx.storage.space(0);
+            Some(VolumeMsg::Holders(HolderMsg::Measured { sizes, used: space.allocated, trash: space.trash }))
+        }
+        _ => None,
     }
 }

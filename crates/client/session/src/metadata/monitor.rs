@@ -312,6 +312,10 @@ impl<T: Transport> Connection<T> {
         self.features.contains(Features::BASES)
     }
 
+    pub(crate) fn serves_holders(&self) -> bool {
+        self.features.contains(wire::holders::HOLDER_MESSAGES)
+    }
+
     pub fn serves_waiting_chunks(&self) -> bool {
         self.features.contains(wire::power_loss::POWER_LOSS)
     }

@@ -1,4 +1,4 @@
-//! Decides from the quotas whether the outdated files can stay until the snapshot's have been restored.
+//! Checks that a snapshot fits, and decides from the quotas whether the outdated files can stay until the snapshot's have been restored.
 
 use super::prune::Difference;
 use super::{SHARED_SIZE_MIN, list};
@@ -103,19 +103,20 @@ fn has_quotas(link: &mut Link, differences: &[Difference]) -> Result<bool> {
     Ok(false)
 }
 
-/// Fails if the snapshot does not fit a quota, or if files would have to be removed that the cluster has no space to restore.
+/// Fails if the snapshot does not fit a quota, or if the cluster has no space for the files that have to be copied.
 pub(super) fn choose_order(link: &mut Link, differences: &[Difference], observer: &dyn Observer) -> Result<Order> {
-    if differences.iter().all(|difference| difference.outdated.is_empty()) || !has_quotas(link, differences)? {
-        return Ok(Order::RemoveLast);
-    }
+    let has_quotas = has_quotas(link, differences)?;
     let (mut demands, mut links, mut copied) = (BTreeMap::new(), BTreeMap::new(), 0);
     let mut count_link = |attr: &Attr| *links.entry(attr.ino).and_modify(|count| *count += 1).or_insert(1_u64);
     for Difference { parent, shown, outdated, wanted } in differences {
         observer.check_cancelled()?;
         let added = measure(link, shown, wanted.clone(), |attr| count_link(attr) == 1)?;
+        copied += added.copied;
+        if !has_quotas {
+            continue;
+        }
         let outdated = outdated.iter().map(|(entry, _)| entry.attr.clone()).collect();
         let removed = measure(link, shown, outdated, |attr| count_link(attr) == u64::from(attr.nlink))?;
-        copied += added.copied;
         let only_removed = removed.by_owner.keys().filter(|owner| !added.by_owner.contains_key(owner));
         for owner in added.by_owner.keys().chain(only_removed) {
             for quota in quotas(link, *parent, *owner)? {
@@ -126,9 +127,6 @@ pub(super) fn choose_order(link: &mut Link, differences: &[Difference], observer
                 add(&mut demand.removed, removed.by_owner.get(owner).copied().unwrap_or_default());
             }
         }
-    }
-    if demands.values().all(|demand| demand.excess(Usage::default()) == Usage::default()) {
-        return Ok(Order::RemoveLast);
     }
     for ((_, owner), demand) in &demands {
         let lacking = match demand.excess(demand.removed) {
@@ -144,11 +142,14 @@ pub(super) fn choose_order(link: &mut Link, differences: &[Difference], observer
             demand.shown
         );
     }
-    let free = space(link, differences[0].parent)?.free;
-    ensure_as!(
-        NoSpace,
-        copied <= free,
-        "the cluster has {free} bytes free, but the files below 1 MiB need {copied}; see `pstorage status`, and free some space"
-    );
-    Ok(Order::RemoveFirst)
+    if let Some(first) = differences.first().filter(|_| copied > 0) {
+        let free = space(link, first.parent)?.free;
+        ensure_as!(
+            NoSpace,
+            copied <= free,
+            "the cluster has {free} bytes free, but the files below 1 MiB need {copied}; see `pstorage space`, and free some"
+        );
+    }
+    let fits_beside = demands.values().all(|demand| demand.excess(Usage::default()) == Usage::default());
+    Ok(if fits_beside { Order::RemoveLast } else { Order::RemoveFirst })
 }

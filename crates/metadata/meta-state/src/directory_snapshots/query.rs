@@ -107,7 +107,7 @@ impl<K: Kv> State<K> {
             {
                 self.listing(ino)
             }
-            (None, MetaOp::Snapshots(_)) => return None,
+            (None, MetaOp::Snapshots(_) | MetaOp::Info { .. }) => return None,
             (None, _) if self.is_set_aside(ino) => Err(MetaError::NotFound),
             (None, _) => return None,
         })

@@ -20,9 +20,17 @@ impl FileSnapshots {
 
     /// Returns the files that are not deleted and read from a snapshot of this one, at any depth.
     pub fn live_clones(&self, ino: InodeId) -> BTreeSet<InodeId> {
+        self.clones_where(ino, |user| self.is_live(user.ino))
+    }
+
+    fn is_live(&self, ino: InodeId) -> bool {
+        self.get(ino).is_some_and(|file| !file.is_removed)
+    }
+
+    fn clones_where(&self, ino: InodeId, is_wanted: impl Fn(SnapshotId) -> bool) -> BTreeSet<InodeId> {
         let (mut pending, mut clones) = (Vec::from_iter(self.users_of(ino).map(|(_, user)| user)), BTreeSet::new());
         while let Some(user) = pending.pop() {
-            clones.extend(self.get(user.ino).is_some_and(|file| !file.is_removed).then_some(user.ino));
+            clones.extend(is_wanted(user).then_some(user.ino));
             pending.extend(self.users_from(user).take_while(|(base, _)| *base == user).map(|(_, further)| further));
         }
         clones
@@ -30,6 +38,17 @@ impl FileSnapshots {
 }
 
 impl<K: Kv> State<K> {
+    /// Like [`FileSnapshots::live_clones`], with the deleted clones that the snapshots of directories still show.
+    pub fn readable_clones(&self, ino: InodeId) -> BTreeSet<InodeId> {
+        let is_shown = |user| row(&self.kv, user).is_some_and(|row| row.snapshot.is_for_directory());
+        self.snapshots.clones_where(ino, |user| self.snapshots.is_live(user.ino) || is_shown(user))
+    }
+
+    /// Returns the highest chunk id that the file has preserved for the snapshots of directories.
+    pub(crate) fn newest_preserved_chunk(&self, ino: InodeId) -> ChunkId {
+        rows(&self.kv, ino).rfind(|row| row.snapshot.is_for_directory()).map_or(ChunkId::NONE, |row| row.newest_chunk)
+    }
+
     /// Returns the highest chunk id that a snapshot with clones may contain.
     pub fn newest_cloned_chunk(&self, ino: InodeId) -> ChunkId {
         let is_cloned = |id| self.snapshots.has_clones(SnapshotId { ino, id });

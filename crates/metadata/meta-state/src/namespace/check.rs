@@ -2,7 +2,7 @@
 
 use super::ops::layout_error_in;
 use super::orphan::orphan_rows;
-use super::record::{DYING, Dirent, Inode, Namespace};
+use super::record::{DYING, Dirent, Inode, Namespace, UNCHARGED};
 use super::{FILE_MAX, LINK_MAX, ROOT, TARGET_MAX, xattr};
 use crate::kv::Kv;
 use crate::table::{self, DIRENT, INODE, KeyReader, ORPHAN, system};
@@ -86,7 +86,8 @@ impl Namespace {
             if i.nlink == 0 && !kept.contains(ino) && !crate::file_snapshots::is_retained(kv, *ino) {
                 return Err(format!("inode {ino} has no links and is not listed as an orphan"));
             }
-            if i.flags & !DYING != 0 || (i.flags != 0 && i.nlink != 0) || layout_error_in(kv, &i.layout).is_some() {
+            let has_invalid_flags = i.flags & !(DYING | UNCHARGED) != 0 || (i.flags != 0 && i.nlink != 0);
+            if has_invalid_flags || layout_error_in(kv, &i.layout).is_some() {
                 return Err(format!("inode {ino} has invalid flags or an unsupported layout"));
             }
             let zero = |(start, end): (u64, u64)| {

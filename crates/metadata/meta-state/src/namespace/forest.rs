@@ -11,6 +11,8 @@ use std::ops::{Add, Sub};
 pub(super) struct Total {
     pub bytes: u128,
     pub files: u64,
+    /// See [`super::surcharge`].
+    pub units: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -30,14 +32,15 @@ impl Node {
 struct Sum {
     bytes: u128,
     files: u64,
+    units: u64,
     tokens: u32,
     /// A marked node counts 1 in its opening token, and -1 in its closing one.
     marks: i32,
 }
 
 impl From<Total> for Sum {
-    fn from(Total { bytes, files }: Total) -> Sum {
-        Sum { bytes, files, ..Sum::default() }
+    fn from(Total { bytes, files, units }: Total) -> Sum {
+        Sum { bytes, files, units, ..Sum::default() }
     }
 }
 
@@ -45,7 +48,8 @@ impl Add for Sum {
     type Output = Sum;
     fn add(self, other: Sum) -> Sum {
         let (bytes, files) = (self.bytes.wrapping_add(other.bytes), self.files.wrapping_add(other.files));
-        Sum { bytes, files, tokens: self.tokens.wrapping_add(other.tokens), marks: self.marks + other.marks }
+        let units = self.units.wrapping_add(other.units);
+        Sum { bytes, files, units, tokens: self.tokens.wrapping_add(other.tokens), marks: self.marks + other.marks }
     }
 }
 
@@ -53,7 +57,8 @@ impl Sub for Sum {
     type Output = Sum;
     fn sub(self, other: Sum) -> Sum {
         let (bytes, files) = (self.bytes.wrapping_sub(other.bytes), self.files.wrapping_sub(other.files));
-        Sum { bytes, files, tokens: self.tokens.wrapping_sub(other.tokens), marks: self.marks - other.marks }
+        let units = self.units.wrapping_sub(other.units);
+        Sum { bytes, files, units, tokens: self.tokens.wrapping_sub(other.tokens), marks: self.marks - other.marks }
     }
 }
 
@@ -125,8 +130,8 @@ impl Forest {
 
     /// Returns what a node and its descendants hold.
     pub fn total(&self, node: Node) -> Total {
-        let Sum { bytes, files, .. } = self.locate(node.closing()).1 - self.locate(node.opening()).1;
-        Total { bytes, files }
+        let Sum { bytes, files, units, .. } = self.locate(node.closing()).1 - self.locate(node.opening()).1;
+        Total { bytes, files, units }
     }
 
     pub fn descendants(&self, node: Node) -> u32 {
@@ -331,7 +336,7 @@ mod tests {
                     model.values_mut().for_each(|child| _ = child.parent.take_if(|parent| *parent == node));
                 }
                 3 => {
-                    let [old, new] = [own.bytes, below(1000) as u128].map(|bytes| Total { bytes, files: 0 });
+                    let [old, new] = [own.bytes, below(1000) as u128].map(|bytes| Total { bytes, ..Total::default() });
                     forest.update(node, new, old);
                     model.insert(node, Plain { bytes: new.bytes, ..own });
                 }

@@ -147,6 +147,17 @@ impl History {
         self.versions(kv, &content_key(ino), 0).map(|(directory, ..)| directory).collect()
     }
 
+    /// Returns the newest snapshot of a directory for which a file has a native one, after that directory.
+    pub fn newest_content_owner<K: Kv>(&self, kv: &K, ino: InodeId) -> Option<(InodeId, u32)> {
+        self.versions(kv, &content_key(ino), 0).next_back().map(|(directory, id, _)| (directory, id))
+    }
+
+    /// Returns the first file above `after` that has had links both inside and outside a marked directory.
+    pub fn next_shared(&self, after: InodeId) -> Option<InodeId> {
+        let first = InodeId(after.0.checked_add(1)?);
+        self.shared.range((first, InodeId::NONE)..).next().map(|(ino, _)| *ino)
+    }
+
     /// Returns each file with each native snapshot that a directory's snapshot keeps. It scans all such rows.
     pub fn contents<K: Kv>(&self, kv: &K) -> BTreeSet<(InodeId, u32)> {
         let all = table::scan::<Version, K>(kv, &[table::ROW_VERSION, FILE_SNAPSHOT]).filter_map(|(key, version)| {

@@ -22,6 +22,7 @@ mod record;
 mod rename;
 mod reserved;
 mod rules;
+mod surcharge;
 #[cfg(test)]
 mod tests;
 mod usage;

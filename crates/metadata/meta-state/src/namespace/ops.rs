@@ -427,14 +427,16 @@ impl Namespace {
         }
         table::set_counter(kv, system::NEXT_INODE, ino + 1);
         let ino = InodeId(ino);
-        match Acl::default_of(kv, inode.parent).filter(|_| inode.kind != FileKind::Symlink) {
-            Some(acl) => {
-                inode.mode &= if exact { 0o7777 } else { 0o7000 | acl.mode() };
-                acl.pass_to(kv, ino, inode.kind);
-            }
+        let inherited = Acl::default_of(kv, inode.parent).filter(|_| inode.kind != FileKind::Symlink);
+        match &inherited {
+            Some(acl) => inode.mode &= if exact { 0o7777 } else { 0o7000 | acl.mode() },
             None => inode.mode &= !umask,
         }
         self.insert(kv, ino, inode);
+        if let Some(acl) = inherited {
+            acl.pass_to(kv, ino, inode.kind);
+            self.recount_xattrs(kv, ino);
+        }
         Ok(ino)
     }
 }

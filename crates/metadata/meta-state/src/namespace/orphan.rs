@@ -1,6 +1,6 @@
 //! Inodes without links: orphans that sessions still have open, and inodes that are being removed.
 
-use super::record::{DYING, Inode, Namespace, get};
+use super::record::{DYING, Inode, Namespace, UNCHARGED, get};
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, KeyReader, ORPHAN, Row, prefix_end};
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,19 @@ impl Namespace {
     /// Returns true if any session references the inode as an orphan.
     pub fn is_orphan(&self, ino: InodeId) -> bool {
         self.sessions_of(ino).next().is_some()
+    }
+
+    /// Returns the first orphan above `after`.
+    pub fn next_orphan(&self, after: InodeId) -> Option<InodeId> {
+        let first = InodeId(after.0.checked_add(1)?);
+        self.orphan_refs.range((first, SessionId(0))..).next().map(|(ino, _)| *ino)
+    }
+
+    /// Stops counting a retained file in its directory.
+    pub fn uncharge<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
+        if let Some(inode) = get(kv, ino) {
+            self.rewrite(kv, ino, inode.footprint(), &Inode { flags: inode.flags | UNCHARGED, ..inode });
+        }
     }
 
     /// Drops all orphan references to an inode that has been linked again.

@@ -3,6 +3,7 @@
 
 use super::ops::{dir, find};
 use super::record::{Inode, Namespace, live};
+use super::surcharge::charge_of_creation;
 use super::{ROOT, subdirectory};
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, QUOTA, Row, RowError};
@@ -86,20 +87,20 @@ impl Namespace {
     /// Returns the quotas of an inode and of the directories above it, nearest first.
     pub fn quotas<K: Kv>(&self, kv: &K, ino: InodeId) -> Vec<Quota> {
         let inode = if self.limits.is_empty() { None } else { live(kv, ino) };
-        let directory = inode.map(|inode| if inode.kind == FileKind::Dir { ino } else { inode.parent });
+        let directory = inode.map(|inode| if inode.kind == FileKind::Dir { ino } else { inode.counting_directory() });
         directory.into_iter().flat_map(|directory| self.quotas_from(kv, directory)).collect()
     }
     /// Deleted volumes do not count towards the quota of the root. Nor do the records of shares, without which NFS clients would
     /// lose their locks in a failover.
     fn quotas_from<K: Kv>(&self, kv: &K, directory: InodeId) -> impl Iterator<Item = Quota> {
         let quota = move |limited| {
-            let mut used = self.usage.below(limited);
+            let mut used = self.usage.charged_below(kv, limited);
             let tops = (limited == ROOT).then(|| [deleted_volumes_directory(kv), shares_directory(kv)]);
             let [deleted, shares] = tops.unwrap_or_default();
             if deleted == Some(directory) || shares.is_some_and(|shares| self.usage.contains(shares, directory)) {
                 return None;
             }
-            for exempt in [deleted, shares].into_iter().flatten().map(|top| self.usage.below(top)) {
+            for exempt in [deleted, shares].into_iter().flatten().map(|top| self.usage.charged_below(kv, top)) {
                 used.bytes = used.bytes.saturating_sub(exempt.bytes);
                 used.files = used.files.saturating_sub(exempt.files + 1);
             }
@@ -113,6 +114,9 @@ impl Namespace {
         if self.limits.is_empty() {
             return Ok(());
         }
+        if let Some((inode, added)) = self.surcharge_of(kv, op) {
+            fit(self.quotas_from(kv, inode.parent), added)?;
+        }
         let grow = |ino: &InodeId, size: u64, unreported_end: u64| match live(kv, *ino) {
             Some(inode) if size > inode.size.max(unreported_end) => {
                 fit(self.quotas_from(kv, inode.parent), Usage { bytes: size - inode.size, files: 0 })
@@ -121,10 +125,7 @@ impl Namespace {
         };
         match (op, op.creation()) {
             (_, Some((parent, Some(name)))) if find(kv, parent, name).is_ok() => Ok(()),
-            (MetaOp::Create { parent, body: Some(body), .. }, _) => {
-                fit(self.quotas_from(kv, *parent), Usage { bytes: body.len() as u64, files: 1 })
-            }
-            (_, Some((parent, _))) => fit(self.quotas_from(kv, parent), Usage { bytes: 0, files: 1 }),
+            (_, Some((parent, _))) => fit(self.quotas_from(kv, parent), charge_of_creation(kv, op)),
             (MetaOp::Truncate { ino, size, end, .. }, _) => grow(ino, *size, *end),
             (MetaOp::Setattr { ino, set: SetAttr { size: Some(size), .. } }, _) => grow(ino, *size, 0),
             (MetaOp::Link { ino, parent, .. }, _) => match live(kv, *ino) {
@@ -177,8 +178,9 @@ impl Namespace {
     ) -> Result<(), MetaError> {
         let has_other_links = |inode: &Inode| inode.kind != FileKind::Dir && inode.nlink > 1;
         let weight = |(ino, inode): &(InodeId, Inode)| {
-            let below = self.usage.below(*ino);
-            Usage { bytes: below.bytes.saturating_add(inode.footprint().size), files: below.files.saturating_add(1) }
+            let below = self.usage.charged_below(kv, *ino);
+            let own = self.whole_footprint(*ino, inode).charged(kv);
+            Usage { bytes: below.bytes.saturating_add(own.bytes), files: below.files.saturating_add(own.files) }
         };
         let (added, freed) =
             (weight(moved), displaced.filter(|d| !has_other_links(&d.1)).map(weight).unwrap_or_default());

@@ -7,6 +7,7 @@ use super::orphan::Orphan;
 use super::owners::OwnerQuotas;
 use super::quota::Limits;
 use super::rules::Rules;
+use super::surcharge::XattrUnits;
 use super::usage::{UsageLoader, UsageTree};
 use super::xattr;
 use crate::kv::Kv;
@@ -43,7 +44,7 @@ pub struct Inode {
     pub ctime: i64,
     /// Creation time.
     pub btime: i64,
-    /// [`DYING`] or 0.
+    /// [`DYING`] and [`UNCHARGED`].
     pub flags: u32,
     /// Generation for file handles. Always 0, because inode ids are never reused.
     pub generation: u32,
@@ -65,6 +66,8 @@ impl Row for Inode {}
 
 /// Flag of an inode that is unreachable and being removed incrementally.
 pub const DYING: u32 = 1;
+/// Flag of a retained file that counts in no directory. Feature level 18.
+pub const UNCHARGED: u32 = 2;
 
 impl Inode {
     /// Returns the attributes that clients see.
@@ -101,14 +104,19 @@ impl Inode {
         // A deleted file can remain for its clones, but gets no new data.
         (self.nlink > 0 && matches!(self.kind, FileKind::File | FileKind::Dir)).then_some([norm, min, tier, domain])
     }
-    /// Returns what the inode contributes to the totals that change with its content or place.
+    /// Returns the directory in which the inode counts, or `NONE`.
+    pub fn counting_directory(&self) -> InodeId {
+        if self.flags & (DYING | UNCHARGED) == 0 { self.parent } else { InodeId::NONE }
+    }
+    /// Returns what the inode's row contributes to the totals that change with its content or place.
     pub(super) fn footprint(&self) -> Footprint {
         let inline = self.inline_data.as_ref().map_or(0, |data| data.0.len() as u64);
         let (size, inline) = if self.kind == FileKind::File { (self.size, inline) } else { (0, 0) };
-        let parent = if self.flags & DYING == 0 { self.parent } else { InodeId::NONE };
+        let parent = self.counting_directory();
+        let units = self.own_units();
         let (is_directory, is_encoded) = (self.kind == FileKind::Dir, self.layout.encoding().is_some());
         let owners = Owner::both(self.uid, self.gid);
-        Footprint { size, inline, parent, owners, is_directory, is_encoded, redundancy: self.redundancy() }
+        Footprint { size, inline, units, parent, owners, is_directory, is_encoded, redundancy: self.redundancy() }
     }
 }
 
@@ -119,7 +127,9 @@ pub(super) struct Footprint {
     pub size: u64,
     /// The size of its inline data.
     inline: u64,
-    /// The directory in which the inode counts, or `NONE` if it is being removed.
+    /// See [`super::surcharge`].
+    pub units: u64,
+    /// See [`Inode::counting_directory`].
     pub parent: InodeId,
     pub is_directory: bool,
     pub owners: [Owner; 2],
@@ -187,6 +197,7 @@ pub struct Namespace {
     pub(crate) flags: Flags,
     pub(crate) history: History,
     pub(super) foreign_links: ForeignLinks,
+    pub(super) xattr_units: XattrUnits,
 }
 
 pub(super) fn inode_key(ino: InodeId) -> KeyBuf {
@@ -220,10 +231,11 @@ impl Namespace {
     /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Namespace, RowError> {
         let mut x = Namespace { limits: Limits::open(kv)?, flags: Flags::open(kv)?, ..Namespace::default() };
+        x.xattr_units = xattr::open(kv)?;
         let (mut usage, mut parents) = (UsageLoader::default(), Vec::new());
         table::read_all::<Inode, K>(kv, INODE, |mut k, row| {
             let ino = InodeId(k.u64()?);
-            usage.add(ino, row.footprint());
+            usage.add(ino, x.whole_footprint(ino, &row));
             parents.push((ino, row.parent));
             x.totals.add(&row);
             x.count_layout(None, row.redundancy());
@@ -242,7 +254,6 @@ impl Namespace {
             let name = k.rest();
             (!name.is_empty() && name.len() <= NAME_MAX).then_some(())
         })?;
-        xattr::open(kv)?;
         table::read_all::<Orphan, K>(kv, ORPHAN, |mut k, _| {
             let (session, ino) = (SessionId(k.u64()?), InodeId(k.u64()?));
             if session.is_some() {
@@ -312,9 +323,14 @@ impl Namespace {
         self.preserve_inode(kv, ino, before.parent, Some(inode));
         self.totals.resize(before, inode.footprint());
         self.count_layout(before.redundancy, inode.redundancy());
-        self.recharge_owners(kv, ino, before, inode.footprint());
-        self.usage.change(kv, ino, before, inode.footprint());
+        self.recharge(kv, ino, self.xattr_units.add_to(ino, before), self.whole_footprint(ino, inode));
         table::put(kv, &inode_key(ino), inode);
+    }
+
+    /// Updates the use of directories and owners. The footprints include the extended attributes.
+    pub(super) fn recharge<K: Kv>(&mut self, kv: &mut K, ino: InodeId, before: Footprint, after: Footprint) {
+        self.recharge_owners(kv, ino, before, after);
+        self.usage.change(kv, ino, before, after);
     }
 
     /// Removes an inode and its extended attributes. Returns the inode if it existed.
@@ -327,8 +343,10 @@ impl Namespace {
         self.forget_sharing(kv, ino);
         self.totals.sub(&inode);
         self.count_layout(inode.redundancy(), None);
-        self.release_owners(kv, ino, inode.footprint());
-        self.usage.remove(kv, ino, inode.footprint());
+        let footprint = self.whole_footprint(ino, &inode);
+        self.release_owners(kv, ino, footprint);
+        self.usage.remove(kv, ino, footprint);
+        self.xattr_units.set(ino, 0);
         self.limits.set(kv, ino, Usage::default());
         self.flags.set(kv, ino, InodeFlags::default());
         kv.delete(&inode_key(ino));

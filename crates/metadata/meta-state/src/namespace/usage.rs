@@ -7,6 +7,7 @@
 use super::ROOT;
 use super::forest::{Forest, Node, Total};
 use super::record::{Footprint, has_details};
+use super::surcharge::charged;
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, REMOVED_DIRECTORY, Row, RowError};
 use serde::{Deserialize, Serialize};
@@ -24,10 +25,10 @@ fn removed_key(directory: InodeId) -> KeyBuf {
     KeyBuf::table(REMOVED_DIRECTORY).u64(directory.0)
 }
 
-const NOTHING: Total = Total { bytes: 0, files: 0 };
+const NOTHING: Total = Total { bytes: 0, files: 0, units: 0 };
 
 fn weight(inode: Footprint) -> Total {
-    Total { bytes: inode.size.into(), files: 1 }
+    Total { bytes: inode.size.into(), files: 1, units: inode.units }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -69,7 +70,9 @@ impl UsageLoader {
         self.directories.extend(inode.is_directory.then_some((ino, inode.parent)));
         if ino != ROOT {
             let total = self.direct.entry(inode.parent).or_default();
-            *total = Total { bytes: total.bytes + u128::from(inode.size), files: total.files + 1 };
+            total.bytes += u128::from(inode.size);
+            total.files += 1;
+            total.units += inode.units;
         }
     }
     pub fn finish<K: Kv>(self, kv: &K) -> Result<UsageTree, RowError> {
@@ -91,6 +94,11 @@ impl UsageTree {
     pub fn below(&self, directory: InodeId) -> Usage {
         let total = self.nodes.get(&directory).map_or(NOTHING, |node| self.forest.total(*node));
         Usage { bytes: total.bytes.try_into().unwrap_or(u64::MAX), files: total.files }
+    }
+    /// Like [`Self::below`], as quotas count it.
+    pub(super) fn charged_below<K: Kv>(&self, kv: &K, directory: InodeId) -> Usage {
+        let Total { bytes, files, units } = self.nodes.get(&directory).map_or(NOTHING, |node| self.forest.total(*node));
+        charged(kv, Usage { bytes: bytes.try_into().unwrap_or(u64::MAX), files }, units)
     }
     /// Returns true if `directory` is `top` or one of its descendants.
     pub(crate) fn contains(&self, top: InodeId, directory: InodeId) -> bool {
@@ -170,7 +178,7 @@ impl UsageTree {
             self.set_parent(ino, after.parent);
             self.update(after.parent, weight(after), NOTHING);
             self.subtract(kv, before.parent, weight(before));
-        } else if before.size != after.size {
+        } else if ino != ROOT && weight(before) != weight(after) {
             self.update(after.parent, weight(after), weight(before));
         }
     }

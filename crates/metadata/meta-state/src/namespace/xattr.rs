@@ -2,6 +2,7 @@
 
 use super::acl::Acl;
 use super::record::{Namespace, live};
+use super::surcharge::{XattrUnits, xattr_bytes};
 use crate::kv::Kv;
 use crate::table::{self, Blob, KeyBuf, KeyReader, Row, RowError, XATTR};
 use serde::{Deserialize, Serialize};
@@ -81,12 +82,21 @@ pub(super) fn remove_all<K: Kv>(kv: &mut K, ino: InodeId) {
     table::delete_prefix(kv, &xattr_prefix(ino));
 }
 
-/// Validates every row when the state is opened.
-pub(super) fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
+/// Validates every row when the state is opened, and counts them for the quotas.
+pub(super) fn open<K: Kv>(kv: &K) -> Result<XattrUnits, RowError> {
+    let mut units = XattrUnits::default();
+    let (mut current, mut bytes) = (InodeId::NONE, 0);
     table::read_all::<Value, K>(kv, XATTR, |mut k, v| {
-        k.u64()?;
-        (is_valid_name(k.rest()) && v.0.0.len() <= XATTR_VALUE_MAX).then_some(())
-    })
+        let ino = InodeId(k.u64()?);
+        let name = k.rest();
+        if ino != current {
+            (current, bytes) = (ino, 0);
+        }
+        bytes += xattr_bytes(name, v.0.0.len());
+        units.set(ino, bytes);
+        (is_valid_name(name) && v.0.0.len() <= XATTR_VALUE_MAX).then_some(())
+    })?;
+    Ok(units)
 }
 
 /// Returns the total size of all names and values, and the size of the name list, in bytes.
@@ -96,10 +106,12 @@ pub(super) fn sizes<K: Kv>(kv: &K, ino: InodeId) -> (usize, usize) {
 
 impl Namespace {
     /// Deletes an attribute with a valid name. Returns true if it existed.
-    pub(super) fn delete_xattr<K: Kv>(&self, kv: &mut K, ino: InodeId, name: &[u8]) -> bool {
+    pub(super) fn delete_xattr<K: Kv>(&mut self, kv: &mut K, ino: InodeId, name: &[u8]) -> bool {
         let key = xattr_prefix(ino).raw(name);
         self.preserve_xattr(kv, ino, &key, false);
-        kv.delete(&key)
+        let existed = kv.delete(&key);
+        self.recount_xattrs(kv, ino);
+        existed
     }
 
     pub(super) fn set_xattr<K: Kv>(
@@ -131,6 +143,7 @@ impl Namespace {
         }
         self.preserve_xattr(kv, ino, &key, true);
         table::put(kv, &key, &Value(Blob(value.to_vec())));
+        self.recount_xattrs(kv, ino);
         self.update_ctime(kv, ino, time);
         Ok(())
     }

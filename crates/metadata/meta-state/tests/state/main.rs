@@ -1,6 +1,7 @@
 //! Tests the replicated state through its commands and queries.
 
 mod bases;
+mod charges;
 mod coordination;
 mod deleted_volumes;
 mod details;

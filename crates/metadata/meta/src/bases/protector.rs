@@ -25,9 +25,9 @@ pub(super) struct Protector {
     began_at: u64,
 }
 
-/// Returns the live files that read from a base at any depth, with their layouts.
+/// Returns the files that read from a base at any depth, and are live or in a snapshot of a directory, with their layouts.
 pub(super) fn clones_of(state: &State, ino: InodeId) -> Vec<(InodeId, Layout)> {
-    let clones = state.file_snapshots().live_clones(ino).into_iter();
+    let clones = state.readable_clones(ino).into_iter();
     clones.filter_map(|clone| Some((clone, state.inode(clone)?.layout))).collect()
 }
 
@@ -50,7 +50,7 @@ impl Protector {
         let mut changes = Vec::new();
         let mut budget = Budget::new(BUDGET);
         for (ino, file) in state.file_snapshots().after(after) {
-            if budget.is_spent() || changes.len() == CHANGES_MAX {
+            if budget.is_spent() || changes.len() >= CHANGES_MAX {
                 return changes;
             }
             self.cursor.advance(ino);
@@ -59,6 +59,7 @@ impl Protector {
                 let clones = clones_of(state, ino);
                 budget.charge(clones.len());
                 changes.extend(due_change(state, ino, &clones));
+                changes.extend(state.must_be_uncharged(ino).then_some(BaseChange::Uncharge { ino }));
             }
         }
         self.cursor.finish();

@@ -169,7 +169,7 @@ impl HiddenContent {
     }
 }
 
-fn is_intact(data: &wire::versions::VersionData) -> bool {
+pub(super) fn is_intact(data: &wire::versions::VersionData) -> bool {
     checksum::crc32c_of_blocks(&data.payload, BLOCK) == data.crcs
 }
 

@@ -7,6 +7,7 @@ mod abandoned;
 mod counted;
 mod freezes;
 mod hidden;
+mod overwritten;
 mod schedules;
 mod settling;
 mod sources;
@@ -34,6 +35,7 @@ use abandoned::Abandoned;
 use freezes::{Freezes, Job, Progress};
 use host::node::Effects;
 use meta_state::{Command, EventRecord, Outcome, State, messages};
+use overwritten::OverwrittenClones;
 use schedules::Scheduler;
 use space::SpaceMeter;
 use trees::Trees;
@@ -58,6 +60,7 @@ pub(crate) struct Snapshots {
     trimmer: Trimmer,
     scheduler: Scheduler,
     meter: SpaceMeter,
+    overwritten: OverwrittenClones,
     trees: Trees,
     abandoned: Abandoned,
     pub tree_reads: TreeReads,
@@ -69,7 +72,7 @@ impl Snapshots {
     }
 
     pub fn job_statuses(&self, state: &State) -> Vec<JobStatus> {
-        vec![self.scheduler.status(), self.trimmer.status(state), self.meter.status()]
+        vec![self.scheduler.status(), self.trimmer.status(state), self.meter.status(), self.overwritten.status()]
     }
 
     /// Returns a page of the files above `after` that have snapshots, a base or a schedule.
@@ -166,6 +169,11 @@ impl SnapshotHandler<'_> {
             return Err(Refusal::Reserved);
         }
         cx.state.check_snapshot_change(change, request.as_ref().map_or(SessionId::NONE, |request| request.session))?;
+        if let (Change::RemoveBase { ino }, None) = (change, request)
+            && !self.snapshots.overwritten.still_holds(&cx.state, *ino)
+        {
+            return Err(Refusal::Busy("the file has changed since it was checked".into()));
+        }
         let Change::Take(all) = change else { return Ok(()) };
         for ino in all.iter().map(|new| new.ino).filter(|ino| !self.is_directory(*ino)) {
             if crate::bases::has_lost_content(&cx.state, ino) {
@@ -314,6 +322,9 @@ impl SnapshotHandler<'_> {
                     self.log.record_event(self.cx, event);
                 }
             }
+            (Change::RemoveBase { .. }, Ok(_)) => {
+                self.log.note(format!("inode {ino} has overwritten all that it inherited, and is no longer a clone"));
+            }
             (Change::SetFull { is_full: true, .. }, Ok(_)) => {
                 self.report(EventClass::Other, ino, messages::snapshots_full)
             }
@@ -330,7 +341,7 @@ impl SnapshotHandler<'_> {
     }
 
     pub fn on_server_message(&mut self, cs: CsId, message: VersionMsg, fx: &mut Effects) {
-        let Snapshots { freezes, trimmer, meter, trees, .. } = &mut *self.snapshots;
+        let Snapshots { freezes, trimmer, meter, trees, overwritten, .. } = &mut *self.snapshots;
         let changes = match message {
             VersionMsg::Settled { epoch, positions } => {
                 trees.on_settled(cs, epoch, &positions);
@@ -339,6 +350,7 @@ impl SnapshotHandler<'_> {
             VersionMsg::Trimmed { chunk, replica, round } => {
                 trimmer.on_trimmed(self.cx, self.servers, chunk, (types::Member::new(cs, replica), round), fx)
             }
+            reply if overwritten.awaits(&reply) => overwritten.on_reply(self.cx, self.servers, reply, fx),
             reply => meter
                 .on_reply(self.cx, self.servers, cs, reply)
                 .or_else(|| meter.sweep(self.cx, self.servers, self.leases, |ino| freezes.has_own_job(ino), fx)),
@@ -348,7 +360,8 @@ impl SnapshotHandler<'_> {
 
     /// Starts the background work that is due.
     pub fn sweep(&mut self, fx: &mut Effects) {
-        let Snapshots { freezes, trimmer, scheduler, meter, trees, abandoned, tree_reads } = &mut *self.snapshots;
+        let Snapshots { freezes, trimmer, scheduler, meter, overwritten, trees, abandoned, tree_reads } =
+            &mut *self.snapshots;
         trees.sweep(self.cx, self.log);
         tree_reads.sweep(self.cx, self.log);
         let is_busy = |ino| freezes.has_own_job(ino);
@@ -359,6 +372,7 @@ impl SnapshotHandler<'_> {
         let must_wait = |ino| is_busy(ino) || self.ledger.is_unconfirmed(self.cx, ino);
         changes.extend(trimmer.sweep(self.cx, self.servers, must_wait, fx));
         changes.extend(meter.sweep(self.cx, self.servers, self.leases, is_busy, fx));
+        changes.extend(overwritten.sweep(self.cx, self.servers, self.leases, is_busy, fx));
         self.submit(changes, fx);
     }
 

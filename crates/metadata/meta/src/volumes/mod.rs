@@ -67,6 +67,7 @@ pub(crate) fn handle(
         | VolumeMsg::ListMirrors { .. }
         | VolumeMsg::ListEncrypted { .. }
         | VolumeMsg::Store(_)
+        | VolumeMsg::Holders(_)
             if !cx.is_leader() =>
         {
             VolumeMsg::NotLeader
@@ -81,6 +82,10 @@ pub(crate) fn handle(
         VolumeMsg::ListAttachments { after } => attachments::list(&cx.state, after, |_| true),
         VolumeMsg::Store(query) => match stores::answer(&cx.state, sessions, cx.now, query) {
             Some(reply) => VolumeMsg::Store(reply),
+            None => return,
+        },
+        VolumeMsg::Holders(request) => match crate::holders::answer(&cx.state, &request) {
+            Some(reply) => VolumeMsg::Holders(reply),
             None => return,
         },
         VolumeMsg::Report(event) => {

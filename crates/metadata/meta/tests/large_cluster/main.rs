@@ -7,6 +7,7 @@ mod copies;
 mod figure;
 mod full_servers;
 mod layout;
+mod listings;
 mod long_turns;
 mod peers;
 mod rebuild;

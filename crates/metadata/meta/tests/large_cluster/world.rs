@@ -15,8 +15,10 @@ use wire::coordination::CoordinationMsg;
 use wire::coordination::query::Answer;
 use wire::health::HealthMsg;
 use wire::hello::Features;
+use wire::holders::HolderMsg;
 use wire::names::MetaOp;
 use wire::status::ClusterReport;
+use wire::volume::VolumeMsg;
 use wire::{Encoded, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
 /// The event loop reads from at most this many connections per turn.
@@ -54,6 +56,8 @@ pub struct World {
     pub copies: Option<Copies>,
     /// The latest answer to the operator's query about nodes and fences.
     pub answer: Option<Answer>,
+    /// The latest page of the operator's listing of stored files.
+    pub page: Option<HolderMsg>,
     members: Vec<Member>,
     leader: usize,
     status: Option<Box<ClusterReport>>,
@@ -87,6 +91,7 @@ impl World {
             clients,
             copies: None,
             answer: None,
+            page: None,
             files,
             usage: Usage::default(),
             turns_take_time: false,
@@ -271,6 +276,10 @@ impl World {
                 let client = &mut self.clients[(id.0 - client_id(0).0) as usize];
                 let reply = client.is_up.then(|| client.handle(message)).flatten().map(Msg::ToMds);
                 reply.and_then(|reply| self.delay_join(to, reply))
+            }
+            (OPERATOR, Msg::Volume(message)) => {
+                self.page = if let VolumeMsg::Holders(page) = *message { Some(page) } else { None };
+                None
             }
             (OPERATOR, Msg::Coordination(message)) => {
                 self.answer = if let CoordinationMsg::Answer(answer) = *message { Some(answer) } else { None };

@@ -1,7 +1,7 @@
 //! Lists the volumes of a cluster and measures their data. It needs no session and no lease, so it never disturbs a guest.
 
 use super::VolumeFile;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use session::cluster::ClusterSpec;
 use session::leader::Leader;
 use session::monitor::Connection;
@@ -155,8 +155,25 @@ impl Inventory {
         })
     }
 
-    /// Returns the data in a server's replicas of these chunks. A server that fails is not asked again.
+    /// Returns the data in a server's replicas of these chunks.
     fn measure(&mut self, id: CsId, chunks: &[ChunkId]) -> Option<u64> {
+        let measure_batch = |server: &mut Connection, batch: &[ChunkId]| {
+            let reply = server.serves_volumes().then(|| server.query_volumes(VolumeMsg::QueryUsage(batch.into())));
+            let Some(VolumeMsg::Usage(bytes)) = reply.transpose()? else {
+                bail!("the server does not measure replicas")
+            };
+            Ok(bytes.iter().sum::<u64>())
+        };
+        self.ask_server(id, |server| chunks.chunks(USAGE_CHUNKS_MAX).map(|batch| measure_batch(server, batch)).sum())
+    }
+
+    /// Returns the chunk servers that were running when the inventory was opened.
+    pub fn running_servers(&self) -> Vec<CsId> {
+        self.hosts.keys().copied().collect()
+    }
+
+    /// Runs `ask` on the connection to a chunk server. A server that fails is not asked again.
+    pub fn ask_server<T>(&mut self, id: CsId, ask: impl FnOnce(&mut Connection) -> Result<T>) -> Option<T> {
         let mut server = match self.addresses.remove(&id) {
             Some(address) => {
                 let addresses = self.leader.monitor().addresses_of(NodeId::Cs(id), address);
@@ -164,13 +181,8 @@ impl Inventory {
             }
             None => self.servers.remove(&id)?,
         };
-        let mut total = 0;
-        for batch in chunks.chunks(USAGE_CHUNKS_MAX) {
-            let reply = server.serves_volumes().then(|| server.query_volumes(VolumeMsg::QueryUsage(batch.into())));
-            let Some(Ok(VolumeMsg::Usage(bytes))) = reply else { return None };
-            total += bytes.iter().sum::<u64>();
-        }
+        let reply = ask(&mut server).ok()?;
         self.servers.insert(id, server);
-        Some(total)
+        Some(reply)
     }
 }

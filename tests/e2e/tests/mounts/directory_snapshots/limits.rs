@@ -36,7 +36,12 @@ fn a_quota_refuses_a_rollback_before_it_begins(c: &ManualCluster, name: &str, op
     c.ok(&format!("attr set -p {option}/{name}/sub quota-bytes=4M"))?;
     c.ok(&format!("fs rollback /{name}@one"))?;
     ensure!(describe(c, &format!("/{name}"))? == describe(c, &format!("/{name}/.snapshots/one"))?);
-    Ok(())
+
+    // Nothing has to be replaced here.
+    c.ok(&format!("fs snapshot /{name}@two"))?;
+    c.sh(&format!("rm mount/{name}/sub/[23]"))?;
+    c.ok(&format!("attr set -p {option}/{name}/sub quota-bytes=3M"))?;
+    c.refused(&format!("fs rollback /{name}@two"), "is unchanged: the snapshot exceeds")
 }
 
 /// The mount keeps its write lease after the close, so a listing has an outdated size.
@@ -79,17 +84,23 @@ fn a_rollback_that_lacks_space_leaves_no_file_missing_or_exposed() -> Result<()>
     c.sh(OPEN_DIRECTORIES)?;
     c.sh("! dd if=/dev/urandom of=mount/filler bs=1M count=200 conv=fsync")?;
     c.wait_status("the advice", |status| status["warnings"].to_string().contains("snapshots of /total, /user, /top"))?;
-    c.refused("fs rollback /top@one", "is incomplete")?;
+    c.refused("fs rollback /top@one", "is unchanged: the cluster has")?;
     ensure!(describe(&c, "/top")? == changed);
-    c.refused("fs rollback /private@one", "is incomplete")?;
-    let readable = c.sh(CHECK_SECRETS)?;
-    ensure!(readable.is_empty(), "the failed rollback has opened {readable}");
+    let access = c.sh(&format!("cd mount/private; {LIST_ACCESS}"))?;
+    c.refused("fs rollback /private@one", "is unchanged: the cluster has")?;
+    ensure!(c.sh(&format!("cd mount/private; {LIST_ACCESS}"))? == access);
 
     c.ok("fs rm /filler")?;
     testkit::process::wait_until("the rollback", testkit::manual_cluster::TIMEOUT, || {
         c.ok("fs rollback /top@one").is_ok()
     })?;
     ensure!(describe(&c, "/top")? == describe(&c, "/top/.snapshots/one")?);
+    // This stops the rollback after it has restored the files, and before the directories have their attributes.
+    c.sh("chattr +i mount/private/later/secret")?;
+    c.refused("fs rollback /private@one", "is incomplete")?;
+    let readable = c.sh(CHECK_SECRETS)?;
+    ensure!(readable.is_empty(), "the failed rollback has opened {readable}");
+    c.sh("chattr -i mount/private/later/secret")?;
     c.ok("fs rollback /private@one")?;
     let restored = c.sh(&format!("cd mount/private; {LIST_ACCESS}"))?;
     ensure!(restored == c.sh(&format!("cd mount/private/.snapshots/one; {LIST_ACCESS}"))?, "{restored}");

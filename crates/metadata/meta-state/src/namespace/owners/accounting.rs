@@ -21,7 +21,7 @@ impl Namespace {
         while let Some(directory) = unvisited.pop().filter(|_| found.len() < expected) {
             for (_, Dirent { ino, kind }) in table::scan::<Dirent, K>(kv, &dirent_prefix(directory)) {
                 budget = budget.checked_sub(1)?;
-                let inode = get(kv, ino)?.footprint();
+                let inode = self.whole_footprint(ino, &get(kv, ino)?);
                 // A file with several links may count elsewhere.
                 if inode.parent == directory || self.usage.contains(top, inode.parent) {
                     found.insert(ino, inode);
@@ -51,7 +51,8 @@ impl Namespace {
         let mut rows = kv.range(&inode_key(accounts.cursor), prefix_end(&[INODE]).as_deref());
         for (key, value) in rows.by_ref().take(inodes) {
             let ino = InodeId(KeyReader::new(&key).u64().expect("keys are validated on open"));
-            let inode = table::decode::<Inode>(&key, &value).expect("rows are validated on open").footprint();
+            let inode = table::decode::<Inode>(&key, &value).expect("rows are validated on open");
+            let inode = self.xattr_units.add_to(ino, inode.footprint());
             accounts.cursor = InodeId(ino.0.saturating_add(1));
             if ino != ROOT && self.usage.contains(directory, inode.parent) {
                 accounts.add(ino, inode);
@@ -93,7 +94,7 @@ impl Namespace {
         before: Footprint,
         after: Footprint,
     ) {
-        let charge = |inode: Footprint| (inode.parent, inode.size, inode.owners);
+        let charge = |inode: Footprint| (inode.parent, inode.size, inode.units, inode.owners);
         if self.owners.is_empty() || charge(before) == charge(after) {
             return;
         }

@@ -3,10 +3,11 @@
 use crate::kv::Kv;
 use crate::namespace::ops::{find, new_group};
 use crate::namespace::quota::shares_directory;
-use crate::namespace::record::{Footprint, Inode, Namespace, live};
+use crate::namespace::record::{Inode, Namespace, live};
+use crate::namespace::surcharge::charge_of_creation;
 use std::collections::BTreeMap;
 use types::InodeId;
-use wire::details::Quota;
+use wire::details::{Quota, Usage};
 use wire::names::{FileKind, MetaError, MetaOp, NewInode, RenameMode, SetAttr};
 use wire::owner_quotas::Owner;
 
@@ -14,7 +15,7 @@ use wire::owner_quotas::Owner;
 #[derive(Clone, Copy, Default)]
 struct Difference {
     bytes: i128,
-    files: i64,
+    files: i128,
 }
 
 /// The net effect of an operation, by directory and owner.
@@ -27,11 +28,11 @@ struct Effect {
 
 impl Effect {
     /// Adds an inode if `sign` is 1, and removes it if that is -1.
-    fn count(&mut self, directories: impl IntoIterator<Item = InodeId>, owners: [Owner; 2], size: u64, sign: i8) {
+    fn count(&mut self, directories: impl IntoIterator<Item = InodeId>, owners: [Owner; 2], charge: Usage, sign: i8) {
         for key in directories.into_iter().flat_map(|directory| owners.map(|owner| (directory, owner))) {
             let difference = self.differences.entry(key).or_default();
-            difference.bytes += i128::from(size) * i128::from(sign);
-            difference.files += i64::from(sign);
+            difference.bytes += i128::from(charge.bytes) * i128::from(sign);
+            difference.files += i128::from(charge.files) * i128::from(sign);
         }
     }
 }
@@ -44,11 +45,11 @@ impl Namespace {
         }
         let Effect { differences, is_transfer } = self.effect_of(kv, op)?;
         let fits = |((directory, owner), added): ((InodeId, Owner), Difference)| {
-            let quota: Quota = self.owner_quota(directory, owner);
+            let quota: Quota = self.owner_quota(kv, directory, owner);
             // A file that was just written may be larger than its writer has reported, so an exceeded quota accepts no more.
             let is_closed = is_transfer && quota.limit.bytes > 0 && quota.used.bytes > quota.limit.bytes;
             quota.bytes_left().is_none_or(|left| added.bytes <= left.into())
-                && quota.files_left().is_none_or(|left| i128::from(added.files) <= left.into())
+                && quota.files_left().is_none_or(|left| added.files <= left.into())
                 && !(is_closed && added.files > 0)
         };
         if differences.into_iter().all(fits) { Ok(()) } else { Err(MetaError::QuotaExceeded) }
@@ -56,17 +57,20 @@ impl Namespace {
 
     fn effect_of<K: Kv>(&self, kv: &K, op: &MetaOp) -> Result<Effect, MetaError> {
         let mut effect = Effect::default();
+        if let Some((inode, added)) = self.surcharge_of(kv, op) {
+            effect.count(self.owner_directories(inode.parent), Owner::both(inode.uid, inode.gid), added, 1);
+        }
         match op {
             _ if op.creation().is_some_and(|(parent, name)| name.is_some_and(|n| find(kv, parent, n).is_ok())) => {}
-            MetaOp::Create { parent, new, body, .. } => {
-                self.add_creation(kv, &mut effect, *parent, new, body.as_ref().map_or(0, |body| body.len() as u64));
-            }
-            MetaOp::Mkdir { parent, new, .. }
+            MetaOp::Create { parent, new, .. }
+            | MetaOp::Mkdir { parent, new, .. }
             | MetaOp::Mknod { parent, new, .. }
             | MetaOp::MakeNode { parent, new, .. }
             | MetaOp::Symlink { parent, new, .. }
             | MetaOp::Tmpfile { parent, new, .. }
-            | MetaOp::MakeTmpfile { parent, new, .. } => self.add_creation(kv, &mut effect, *parent, new, 0),
+            | MetaOp::MakeTmpfile { parent, new, .. } => {
+                self.add_creation(kv, &mut effect, *parent, new, charge_of_creation(kv, op))
+            }
             // The lease holder has already been allowed to write up to `end`.
             MetaOp::Truncate { ino, size, end, .. } if size > end => {
                 self.add_change(kv, &mut effect, *ino, &SetAttr { size: Some(*size), ..SetAttr::default() });
@@ -86,16 +90,21 @@ impl Namespace {
                         self.add_rename(kv, &mut effect, &target, *to_parent, *parent)?;
                     }
                     Ok(_) if !mode.replaces() => return Ok(effect),
-                    Ok((_, target)) if target.kind == FileKind::Dir || target.nlink == 1 => {
-                        let Footprint { parent, owners, size, .. } = target.footprint();
-                        effect.count(self.owner_directories(parent), owners, size, -1);
+                    Ok((ino, target)) if target.kind == FileKind::Dir || target.nlink == 1 => {
+                        let replaced = self.whole_footprint(ino, &target);
+                        effect.count(
+                            self.owner_directories(replaced.parent),
+                            replaced.owners,
+                            replaced.charged(kv),
+                            -1,
+                        );
                     }
                     _ => {}
                 }
                 self.add_rename(kv, &mut effect, &source, *parent, *to_parent)?;
                 if let RenameMode::Whiteout { uid, gid, .. } = *mode {
                     let new = NewInode { mode: 0, uid, gid, mtime: None, exact: false };
-                    self.add_creation(kv, &mut effect, *parent, &new, 0);
+                    self.add_creation(kv, &mut effect, *parent, &new, Usage { bytes: 0, files: 1 });
                 }
             }
             _ => {}
@@ -103,23 +112,25 @@ impl Namespace {
         Ok(effect)
     }
 
-    fn add_creation<K: Kv>(&self, kv: &K, effect: &mut Effect, parent: InodeId, new: &NewInode, size: u64) {
+    fn add_creation<K: Kv>(&self, kv: &K, effect: &mut Effect, parent: InodeId, new: &NewInode, charge: Usage) {
         // An NFS server must be able to record its clients, even if root has a limit of its own.
         let is_share_record = shares_directory(kv).is_some_and(|shares| self.usage.contains(shares, parent));
         if let Some(directory) = live(kv, parent).filter(|_| !is_share_record) {
-            effect.count(self.owner_directories(parent), Owner::both(new.uid, new_group(new, &directory)), size, 1);
+            effect.count(self.owner_directories(parent), Owner::both(new.uid, new_group(new, &directory)), charge, 1);
         }
     }
 
     fn add_change<K: Kv>(&self, kv: &K, effect: &mut Effect, ino: InodeId, set: &SetAttr) {
         let Some(inode) = live(kv, ino).filter(|inode| inode.parent != ino) else { return };
-        let before = inode.footprint();
+        let before = self.whole_footprint(ino, &inode);
         let owners = Owner::both(set.uid.unwrap_or(inode.uid), set.gid.unwrap_or(inode.gid));
         let size = set.size.filter(|_| inode.kind == FileKind::File).unwrap_or(before.size);
         if (owners, size) != (before.owners, before.size) {
             effect.is_transfer = true;
-            effect.count(self.owner_directories(before.parent), before.owners, before.size, -1);
-            effect.count(self.owner_directories(before.parent), owners, size, 1);
+            effect.count(self.owner_directories(before.parent), before.owners, before.charged(kv), -1);
+            let mut after = before;
+            after.size = size;
+            effect.count(self.owner_directories(before.parent), owners, after.charged(kv), 1);
         }
     }
 
@@ -158,9 +169,10 @@ impl Namespace {
         }
         effect.is_transfer = true;
         let below = self.small_tree(kv, ino).ok_or(MetaError::CrossQuota)?;
-        for Footprint { owners, size, .. } in below.into_values().chain([inode.footprint()]) {
-            effect.count(left.iter().copied(), owners, size, -1);
-            effect.count(entered.iter().copied(), owners, size, 1);
+        for moved in below.into_values().chain([self.whole_footprint(ino, inode)]) {
+            let charge = moved.charged(kv);
+            effect.count(left.iter().copied(), moved.owners, charge, -1);
+            effect.count(entered.iter().copied(), moved.owners, charge, 1);
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ mod report;
 
 use super::ops::dir;
 use super::record::{Footprint, Inode, Namespace};
+use super::surcharge::charged;
 use crate::kv::Kv;
 use crate::table::{self, INODE, KeyBuf, OWNER_COUNT, OWNER_LIMIT, Row, RowError};
 use serde::{Deserialize, Serialize};
@@ -45,6 +46,7 @@ fn limit_key(directory: InodeId, subject: Subject) -> KeyBuf {
 struct Held {
     bytes: u128,
     files: u64,
+    units: u64,
 }
 
 /// The limits and the use of the owners below one directory.
@@ -66,7 +68,9 @@ impl Accounts {
             self.counted += 1;
             for owner in inode.owners {
                 let held = self.used.entry(owner).or_default();
-                *held = Held { bytes: held.bytes + u128::from(inode.size), files: held.files + 1 };
+                held.bytes += u128::from(inode.size);
+                held.files += 1;
+                held.units += inode.units;
             }
         }
     }
@@ -75,16 +79,18 @@ impl Accounts {
             self.counted -= 1;
             for owner in inode.owners {
                 let held = self.used.get_mut(&owner).expect("an inode below the cursor has been counted");
-                *held = Held { bytes: held.bytes - u128::from(inode.size), files: held.files - 1 };
+                held.bytes -= u128::from(inode.size);
+                held.files -= 1;
+                held.units -= inode.units;
                 if held.files == 0 {
                     self.used.remove(&owner);
                 }
             }
         }
     }
-    fn used_by(&self, owner: Owner) -> Usage {
-        let Held { bytes, files } = self.used.get(&owner).copied().unwrap_or_default();
-        Usage { bytes: bytes.try_into().unwrap_or(u64::MAX), files }
+    fn used_by<K: Kv>(&self, kv: &K, owner: Owner) -> Usage {
+        let Held { bytes, files, units } = self.used.get(&owner).copied().unwrap_or_default();
+        charged(kv, Usage { bytes: bytes.try_into().unwrap_or(u64::MAX), files }, units)
     }
     /// Returns a limit as it was set.
     fn stored_limit(&self, subject: Subject) -> Usage {
@@ -180,7 +186,8 @@ impl Namespace {
         }
         self.owners.directories().for_each(|directory| self.usage.set_limited(directory, true));
         table::read_all::<Inode, K>(kv, INODE, |mut k, inode| {
-            self.charge_owners(InodeId(k.u64()?), inode.footprint());
+            let ino = InodeId(k.u64()?);
+            self.charge_owners(ino, self.whole_footprint(ino, &inode));
             Some(())
         })
     }

@@ -1,5 +1,6 @@
 //! Reads the limits and the use of owners.
 
+use crate::kv::Kv;
 use crate::namespace::record::Namespace;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -9,18 +10,18 @@ use wire::owner_quotas::{Owner, OwnerUse, PAGE_OWNERS_MAX, Page, Subject};
 
 impl Namespace {
     /// Returns an owner's quota in a directory that has quotas per owner.
-    pub(super) fn owner_quota(&self, directory: InodeId, owner: Owner) -> Quota {
+    pub(super) fn owner_quota<K: Kv>(&self, kv: &K, directory: InodeId, owner: Owner) -> Quota {
         let accounts = &self.owners.directories[&directory];
-        Quota { directory, limit: accounts.limit_of(owner), used: accounts.used_by(owner) }
+        Quota { directory, limit: accounts.limit_of(owner), used: accounts.used_by(kv, owner) }
     }
 
     /// Returns an owner's quotas in a directory and those above it, nearest first.
-    pub fn quotas_of_owner(&self, directory: InodeId, owner: Owner) -> Vec<Quota> {
-        self.owner_directories(directory).map(|directory| self.owner_quota(directory, owner)).collect()
+    pub fn quotas_of_owner<K: Kv>(&self, kv: &K, directory: InodeId, owner: Owner) -> Vec<Quota> {
+        self.owner_directories(directory).map(|directory| self.owner_quota(kv, directory, owner)).collect()
     }
 
     /// Returns `None` if the directory has no quotas per owner.
-    pub fn list_owners(&self, directory: InodeId, after: Option<Owner>) -> Option<Page> {
+    pub fn list_owners<K: Kv>(&self, kv: &K, directory: InodeId, after: Option<Owner>) -> Option<Page> {
         let accounts = self.owners.directories.get(&directory)?;
         let range = (after.map_or(Unbounded, Excluded), Unbounded);
         let limited = accounts.limits.range(range).map(|(owner, _)| *owner).take(PAGE_OWNERS_MAX + 1);
@@ -30,7 +31,7 @@ impl Namespace {
             owner,
             own_limit: accounts.stored_limit(Subject::Owner(owner)),
             limit: accounts.limit_of(owner),
-            used: accounts.used_by(owner),
+            used: accounts.used_by(kv, owner),
         };
         Some(Page {
             defaults: accounts.defaults,
