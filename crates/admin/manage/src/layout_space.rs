@@ -45,7 +45,8 @@ pub(crate) fn confirm(link: &mut Link, root: Entry, change: Change, what: &str, 
     let Some(groups) = unless_denied(measure(link, root, change))? else { return Ok(()) };
     // A refusal must not follow the question.
     for group in groups.iter().filter(|group| group.new.encoding().is_none() && group.stripe_growth > 0) {
-        check_decoding(link, ino, &group.new, group.stripe_growth, what)?;
+        let (_, layout) = crate::layout::get(link, ino)?;
+        check_decoding(link, (ino, &layout), &group.new, group.stripe_growth, what)?;
     }
     let action = format!("setting {change} on {what}");
     let estimate = estimate(&report, &groups);

@@ -34,7 +34,7 @@ pub fn remedy(holder: DataHolder) -> &'static str {
         DataHolder::CsnapStore => "delete all snapshots of the volume",
         DataHolder::BackupSnapshot => "run the next backup",
         DataHolder::MirrorSnapshot => "let the mirror finish a transfer",
-        DataHolder::CloneBase => "delete or flatten the clones, and delete their snapshot",
+        DataHolder::CloneBase => "delete their snapshot, and flatten or delete the clones, or replace them with copies",
         DataHolder::DeletedVolume => "`volume purge`",
         DataHolder::OpenDeletedFile => "close the files",
         DataHolder::Removal => "wait",

@@ -96,17 +96,21 @@ pub(crate) fn explain_low_space(advice: Advice, verdict: &mut Verdict) {
     let holders = advice.snapshot.snapshotted.iter().flatten();
     let holders = holders.filter(|file| file.snapshots > 0 && !volumes.contains(&file.ino));
     let paths = Vec::from_iter(holders.filter_map(|file| file.path.as_deref()));
-    let Some(first) = paths.first() else { return };
+    let argument = match paths[..] {
+        [] => return,
+        [only] => quote(only),
+        _ => "DIR".into(),
+    };
     let named = Vec::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| quote(path))).join(", ");
-    let effect = format!(
+    let remedy = format!(
         "The snapshots of {named}{} keep deleted and overwritten data; list them with {}, and delete old ones",
         if paths.len() > PATHS_SHOWN { " and other directories" } else { "" },
-        advice.command(&format!("fs snapshots {}", quote(first)))
+        advice.command(&format!("fs snapshots {argument}"))
     );
     let is_about_space = |warning: &&mut Warning| {
         matches!(warning.code, WarningCode::Full | WarningCode::SpaceLow | WarningCode::CsFull)
     };
-    verdict.warnings.iter_mut().find(is_about_space).into_iter().for_each(|warning| warning.add_effect(&effect));
+    verdict.warnings.iter_mut().find(is_about_space).into_iter().for_each(|warning| warning.start_remedy_with(&remedy));
 }
 
 impl NativeSnapshots {

@@ -38,6 +38,7 @@ pub mod owner_quotas;
 pub mod paths;
 pub mod power_loss;
 mod privileges;
+pub mod quota_units;
 pub mod raft;
 pub mod reach;
 pub mod risks;

@@ -101,13 +101,19 @@ impl<K: Kv> State<K> {
         }
         let history = &self.namespace.history;
         let Some((top, id)) = history.newest_content_owner(&self.kv, ino) else {
-            return self.removal(ino).map(|removal| removal.directory);
+            return self.removal(ino).map(|removal| removal.directory).or_else(|| self.home_of_clone(ino));
         };
         let parent_then = |ino: &InodeId| history.inode_at(&self.kv, *ino, id).map(|inode| inode.parent);
         let mut above = std::iter::successors(parent_then(&ino), parent_then).take(DELETED_LEVELS_MAX);
         let existing =
             above.find(|directory| self.is_snapshot_directory(*directory) && self.is_within(top, *directory));
         Some(existing.unwrap_or(top))
+    }
+
+    /// Returns the directory of one of a file's clones. A file that got its clones after its deletion has no record of its own.
+    fn home_of_clone(&self, ino: InodeId) -> Option<InodeId> {
+        let clone = self.snapshots.first_clone(ino)?;
+        self.parent_of(clone).filter(|parent| parent.is_some())
     }
 
     /// Returns the first file above `after` that the tree at `top` may need without having an entry for it.

@@ -37,7 +37,7 @@ fn there_seems_to_be_nothing_to_do_about_damaged_data_without_the_records() {
 /// In these seeds the advice ended early or never, a drain copied a chunk again and again, or a full site blocked writes unnoticed.
 #[test]
 fn rare_situations_are_reported_truthfully() {
-    for seed in [241, 264, 349, 382, 519] {
+    for seed in [241, 264, 349, 382, 519, 879] {
         let failure = status::run(seed, Release::Current(Switches::ALL), None).failure;
         assert!(failure.is_none(), "seed {seed}: {failure:?}");
     }

@@ -132,7 +132,8 @@ fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, off
     let places = confined.map(|(host, free)| (format!("on host {host}"), held(Some(host)), *free));
     // The removals that have begun need space too.
     let draining = others.iter().filter(|disk| disk.server.state == CsState::Releasing && disk.server.copies > 0);
-    let moving = held(None) + draining.map(|disk| disk.server.allocated).sum::<u64>();
+    let has_effect = leaving.iter().any(|disk| disk.server.alive || disk.server.copies > 0);
+    let moving = held(None) + draining.filter(|_| has_effect).map(|disk| disk.server.allocated).sum::<u64>();
     for (place, needed, free) in places.chain([("in the cluster".into(), moving, free_by_host.values().sum())]) {
         ensure_as!(
             NoSpace,

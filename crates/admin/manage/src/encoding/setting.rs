@@ -54,7 +54,7 @@ impl<'a> Setter<'a> {
         let (change, new) = (self.change, self.change.of(old));
         self.check_layout(&old, &new, what)?;
         if let Some(file) = self.file_encoding_if(ino, is_decoded(&old, &new))? {
-            check_decoding(link, ino, &new, decoding_growth(&file, &new), what)?;
+            check_decoding(link, (ino, &old), &new, decoding_growth(&file, &new), what)?;
         }
         let (scheme, is_moved) = (scheme_to_check(&old, &new), is_moved(&old, &new));
         if !is_moved {
@@ -96,7 +96,7 @@ impl<'a> Setter<'a> {
                 self.check_layout(&file.layout, &new, &what)?;
                 if is_decoded(&file.layout, &new) && decoding_growth(&file, &new) > 0 {
                     growth += decoding_growth(&file, &new);
-                    check_decoding(link, file.ino, &new, growth, &top)?;
+                    check_decoding(link, (file.ino, &file.layout), &new, growth, &top)?;
                 }
                 let scheme = scheme_to_check(&file.layout, &new).filter(|_| !is_moved(&file.layout, &new));
                 if let Some(scheme) = scheme.filter(|scheme| (file.domains as usize) < scheme.shards()) {
@@ -194,9 +194,15 @@ fn decoding_growth(file: &FileEncoding, new: &Layout) -> u64 {
 }
 
 /// A decoding that lacks space would fill the cluster, and then stop half way.
-pub(crate) fn check_decoding(link: &mut Link, ino: InodeId, new: &Layout, growth: u64, what: &str) -> Result<()> {
+pub(crate) fn check_decoding(
+    link: &mut Link,
+    (ino, old): (InodeId, &Layout),
+    new: &Layout,
+    growth: u64,
+    what: &str,
+) -> Result<()> {
     let Ok(MetaOutcome::Space(Space { free, .. })) = link.meta(MetaOp::Space { ino })? else { return Ok(()) };
-    let free = free.saturating_mul(layout::get(link, ino)?.1.norm.into());
+    let free = free.saturating_mul(old.norm.into());
     ensure_as!(
         NoSpace,
         growth <= free,

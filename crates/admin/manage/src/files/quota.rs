@@ -99,7 +99,9 @@ impl QuotaReport {
         let MetaOutcome::Space(Space { used, quotas, .. }) = link.meta(MetaOp::Space { ino })?? else {
             return Ok(None);
         };
-        let limit = quotas.iter().find(|quota| quota.directory == ino).map(|quota| quota.limit).unwrap_or_default();
+        // Only a quota's own figure includes the charge for large metadata.
+        let own = quotas.iter().find(|quota| quota.directory == ino);
+        let (limit, used) = own.map_or((Usage::default(), used), |quota| (quota.limit, quota.used));
         Ok(Some(QuotaReport::new(limit, used, &quotas)))
     }
     pub(super) fn new(limit: Usage, used: Usage, quotas: &[Quota]) -> QuotaReport {

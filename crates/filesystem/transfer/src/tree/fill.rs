@@ -97,7 +97,7 @@ fn layout_of(outcome: MetaOutcome) -> Result<Layout> {
 }
 
 /// Returns an inode's extended attributes. With `has_records`, that includes those in which the cluster keeps its records.
-fn xattrs(link: &mut Link, ino: InodeId, has_records: bool) -> Result<Xattrs> {
+pub(super) fn xattrs(link: &mut Link, ino: InodeId, has_records: bool) -> Result<Xattrs> {
     let MetaOutcome::List(mut names) = link.meta(MetaOp::Listxattr { ino })?? else {
         bail!("unexpected reply from the cluster: expected a list of extended attributes")
     };

@@ -38,7 +38,7 @@ pub(super) struct Difference {
     /// In the order of their names.
     pub outdated: Vec<(DirEntry, Fate)>,
     /// The entries of the snapshot that have to be created.
-    pub wanted: Vec<Attr>,
+    pub wanted: Vec<DirEntry>,
 }
 
 /// Changes nothing. Fails if a file's own snapshots would be lost.
@@ -58,6 +58,8 @@ pub(super) fn compare(
             for entry in batch {
                 let is_directory = entry.attr.kind == FileKind::Dir;
                 let fate = match find(&then, &entry.name).map(|then| &then.attr) {
+                    // What an earlier attempt has left would take the room of this one.
+                    None if entry.name.starts_with(crate::partial_upload::PREFIX) => Fate::InTheWay,
                     None => Fate::Surplus,
                     Some(then) if is_directory != (then.kind == FileKind::Dir) => Fate::InTheWay,
                     Some(then) if is_directory => {
@@ -88,7 +90,7 @@ pub(super) fn compare(
             bail_as!(InUse, "`{}` has snapshots of its own, which would be lost; delete them first", path.display());
         }
         let is_wanted = |entry: &DirEntry| find(&live, &entry.name).is_none() || find(&entries, &entry.name).is_some();
-        let wanted = Vec::from_iter(then.into_iter().filter(is_wanted).map(|entry| entry.attr));
+        let wanted = Vec::from_iter(then.into_iter().filter(is_wanted));
         if !outdated.is_empty() || !wanted.is_empty() {
             all.push(Difference { parent, shown, outdated, wanted });
         }

@@ -1,7 +1,7 @@
 //! Checks that a snapshot fits, and decides from the quotas whether the outdated files can stay until the snapshot's have been restored.
 
 use super::prune::Difference;
-use super::{SHARED_SIZE_MIN, list};
+use super::{SHARED_SIZE_MIN, fill, list};
 use anyhow::{Result, bail};
 use session::link::Link;
 use session::observer::Observer;
@@ -9,8 +9,10 @@ use session::{bail_as, ensure_as};
 use std::collections::BTreeMap;
 use types::{INLINE_MAX, InodeId};
 use wire::details::{Quota, Space, Usage};
-use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::owner_quotas::{Owner, Query, Reply};
+use wire::quota_units;
+use wire::settings::QUOTA_METADATA;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Order {
@@ -53,24 +55,35 @@ fn add(sum: &mut Usage, more: Usage) {
     *sum = Usage { bytes: sum.bytes.saturating_add(more.bytes), files: sum.files + more.files };
 }
 
+/// Returns the [units](quota_units) of an entry's metadata.
+fn units_of(link: &mut Link, DirEntry { attr, bare, .. }: &DirEntry) -> Result<u64> {
+    let xattrs = if *bare { Vec::new() } else { fill::xattrs(link, attr.ino, false)? };
+    let bytes = xattrs.iter().map(|(name, value)| quota_units::xattr_bytes(name, value.len())).sum();
+    Ok(quota_units::units_of_inode(attr.kind, attr.nlink, attr.size) + quota_units::units_of_bytes(bytes))
+}
+
 /// `is_counted` selects the link with which a file counts.
 fn measure(
     link: &mut Link,
     shown: &str,
-    mut entries: Vec<Attr>,
+    mut entries: Vec<DirEntry>,
+    counts_metadata: bool,
     mut is_counted: impl FnMut(&Attr) -> bool,
 ) -> Result<Totals> {
     let mut totals = Totals::default();
-    while let Some(attr) = entries.pop() {
+    while let Some(entry) = entries.pop() {
+        let attr = &entry.attr;
         if attr.kind == FileKind::Dir {
-            entries.extend(list(link, attr.ino, shown)?.into_iter().map(|entry| entry.attr));
-        } else if attr.nlink > 1 && !is_counted(&attr) {
+            entries.extend(list(link, attr.ino, shown)?);
+        } else if attr.nlink > 1 && !is_counted(attr) {
             continue;
         }
         let bytes = if attr.kind == FileKind::File { attr.size } else { 0 };
         totals.copied += if bytes > INLINE_MAX as u64 && bytes < SHARED_SIZE_MIN { bytes } else { 0 };
+        let units = if counts_metadata { units_of(link, &entry)? } else { 0 };
+        let usage = quota_units::with_units(Usage { bytes, files: 1 }, units);
         for owner in Owner::both(attr.uid, attr.gid).map(Some).into_iter().chain([None]) {
-            add(totals.by_owner.entry(owner).or_default(), Usage { bytes, files: 1 });
+            add(totals.by_owner.entry(owner).or_default(), usage);
         }
     }
     Ok(totals)
@@ -103,20 +116,28 @@ fn has_quotas(link: &mut Link, differences: &[Difference]) -> Result<bool> {
     Ok(false)
 }
 
+fn is_metadata_charged(link: &mut Link) -> Result<bool> {
+    Ok(
+        matches!(link.meta(MetaOp::Settings)?, Ok(MetaOutcome::Settings { set, .. }) if QUOTA_METADATA.value_in(&set) == 1),
+    )
+}
+
 /// Fails if the snapshot does not fit a quota, or if the cluster has no space for the files that have to be copied.
 pub(super) fn choose_order(link: &mut Link, differences: &[Difference], observer: &dyn Observer) -> Result<Order> {
     let has_quotas = has_quotas(link, differences)?;
+    let counts_metadata = has_quotas && is_metadata_charged(link)?;
     let (mut demands, mut links, mut copied) = (BTreeMap::new(), BTreeMap::new(), 0);
     let mut count_link = |attr: &Attr| *links.entry(attr.ino).and_modify(|count| *count += 1).or_insert(1_u64);
     for Difference { parent, shown, outdated, wanted } in differences {
         observer.check_cancelled()?;
-        let added = measure(link, shown, wanted.clone(), |attr| count_link(attr) == 1)?;
+        let added = measure(link, shown, wanted.clone(), counts_metadata, |attr| count_link(attr) == 1)?;
         copied += added.copied;
         if !has_quotas {
             continue;
         }
-        let outdated = outdated.iter().map(|(entry, _)| entry.attr.clone()).collect();
-        let removed = measure(link, shown, outdated, |attr| count_link(attr) == u64::from(attr.nlink))?;
+        let outdated = outdated.iter().map(|(entry, _)| entry.clone()).collect();
+        let removed =
+            measure(link, shown, outdated, counts_metadata, |attr| count_link(attr) == u64::from(attr.nlink))?;
         let only_removed = removed.by_owner.keys().filter(|owner| !added.by_owner.contains_key(owner));
         for owner in added.by_owner.keys().chain(only_removed) {
             for quota in quotas(link, *parent, *owner)? {

@@ -18,6 +18,11 @@ impl FileSnapshots {
         self.users_of(ino).next().is_some()
     }
 
+    /// Returns a file that reads directly from a snapshot of this one.
+    pub(crate) fn first_clone(&self, ino: InodeId) -> Option<InodeId> {
+        self.users_of(ino).next().map(|(_, user)| user.ino)
+    }
+
     /// Returns the files that are not deleted and read from a snapshot of this one, at any depth.
     pub fn live_clones(&self, ino: InodeId) -> BTreeSet<InodeId> {
         self.clones_where(ino, |user| self.is_live(user.ino))

@@ -1,8 +1,7 @@
 //! What a quota charges for an inode's metadata beyond the usual. Users control its size, and every metadata server keeps it in
 //! memory.
 //!
-//! A *unit* is 1 KiB of that memory, which is about what a file takes. It counts as one file, and with its bytes. The units are
-//! always tracked, but count only under the setting [`QUOTA_METADATA`].
+//! The [units](wire::quota_units) are always tracked, but count only under the setting [`QUOTA_METADATA`].
 
 use super::record::{Footprint, Inode, Namespace, get, live};
 use super::{ROOT, xattr};
@@ -10,32 +9,11 @@ use crate::kv::Kv;
 use crate::{settings, table};
 use std::collections::BTreeMap;
 use types::InodeId;
-use wire::details::Usage;
+use wire::details::{AclKind, Usage};
 use wire::holders::HOLDERS_LEVEL;
 use wire::names::{FileKind, MetaOp};
+use wire::quota_units::{units_of_bytes, units_of_inode, units_of_links, with_units, xattr_bytes};
 use wire::settings::QUOTA_METADATA;
-use wire::volume::{SYSTEM_XATTR_PREFIX, XATTR_PREFIX};
-
-const UNIT_BYTES: u64 = 1024;
-/// The memory of an attribute's row, apart from its name and its value.
-const XATTR_OVERHEAD: u64 = 96;
-const FREE_LINKS: u32 = 8;
-const LINKS_PER_UNIT: u32 = 4;
-
-/// The first unit is included in the charge for the inode.
-fn units_of_bytes(bytes: u64) -> u64 {
-    bytes.div_ceil(UNIT_BYTES).saturating_sub(1)
-}
-
-fn units_of_links(links: u32) -> u64 {
-    links.saturating_sub(FREE_LINKS).div_ceil(LINKS_PER_UNIT).into()
-}
-
-/// The cluster's own records are free, because they must be stored whatever the quotas are.
-pub(super) fn xattr_bytes(name: &[u8], value_length: usize) -> u64 {
-    let is_record = [XATTR_PREFIX, SYSTEM_XATTR_PREFIX].iter().any(|prefix| name.starts_with(prefix.as_bytes()));
-    if is_record { 0 } else { XATTR_OVERHEAD + (name.len() + value_length) as u64 }
-}
 
 /// Returns the bytes of an inode's attributes, apart from the one named `except`.
 fn stored_xattr_bytes<K: Kv>(kv: &K, ino: InodeId, except: &[u8]) -> u64 {
@@ -45,24 +23,18 @@ fn stored_xattr_bytes<K: Kv>(kv: &K, ino: InodeId, except: &[u8]) -> u64 {
 
 /// Returns what counts towards a quota of something that has these units.
 pub(super) fn charged<K: Kv>(kv: &K, plain: Usage, units: u64) -> Usage {
-    let is_counted = units > 0
-        && table::feature_level(kv) >= HOLDERS_LEVEL
-        && settings::get(kv, QUOTA_METADATA.name).is_some_and(|value| QUOTA_METADATA.parse(&value) == Ok(1));
-    if !is_counted {
-        return plain;
-    }
-    let bytes = plain.bytes.saturating_add(units.saturating_mul(UNIT_BYTES));
-    Usage { bytes, files: plain.files.saturating_add(units) }
+    if units > 0 && is_charged(kv) { with_units(plain, units) } else { plain }
+}
+
+fn is_charged<K: Kv>(kv: &K) -> bool {
+    table::feature_level(kv) >= HOLDERS_LEVEL
+        && settings::get(kv, QUOTA_METADATA.name).is_some_and(|value| QUOTA_METADATA.parse(&value) == Ok(1))
 }
 
 impl Inode {
     /// Returns the units for its links, or for the target of a symbolic link.
     pub(super) fn own_units(&self) -> u64 {
-        match self.kind {
-            FileKind::Dir => 0,
-            FileKind::Symlink => units_of_links(self.nlink) + units_of_bytes(self.size),
-            _ => units_of_links(self.nlink),
-        }
+        units_of_inode(self.kind, self.nlink, self.size)
     }
 }
 
@@ -142,12 +114,24 @@ impl Namespace {
     }
 }
 
-/// Returns what the inode that an operation creates counts towards a quota. An inherited access control list counts only later.
+/// Returns the units for the access control lists that a new inode inherits from its directory.
+fn inherited_units<K: Kv>(kv: &K, op: &MetaOp) -> u64 {
+    let Some((parent, _)) = op.creation().filter(|_| is_charged(kv)) else { return 0 };
+    let default = xattr::attributes(kv, parent).find(|(name, _)| name == AclKind::Default.xattr());
+    let Some((_, length)) = default else { return 0 };
+    let kinds: &[AclKind] = match op {
+        MetaOp::Mkdir { .. } | MetaOp::MakeNode { kind: FileKind::Dir, .. } => &[AclKind::Access, AclKind::Default],
+        _ => &[AclKind::Access],
+    };
+    units_of_bytes(kinds.iter().map(|kind| xattr_bytes(kind.xattr(), length)).sum())
+}
+
+/// Returns what the inode that an operation creates counts towards a quota.
 pub(super) fn charge_of_creation<K: Kv>(kv: &K, op: &MetaOp) -> Usage {
     let (bytes, units) = match op {
-        MetaOp::Create { body: Some(body), .. } => (body.len() as u64, 0),
+        MetaOp::Create { body: Some(body), .. } => (body.len() as u64, inherited_units(kv, op)),
         MetaOp::Symlink { target, .. } => (0, units_of_bytes(target.len() as u64)),
-        _ => (0, 0),
+        _ => (0, inherited_units(kv, op)),
     };
     charged(kv, Usage { bytes, files: 1 }, units)
 }

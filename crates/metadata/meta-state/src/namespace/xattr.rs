@@ -2,13 +2,14 @@
 
 use super::acl::Acl;
 use super::record::{Namespace, live};
-use super::surcharge::{XattrUnits, xattr_bytes};
+use super::surcharge::XattrUnits;
 use crate::kv::Kv;
 use crate::table::{self, Blob, KeyBuf, KeyReader, Row, RowError, XATTR};
 use serde::{Deserialize, Serialize};
 use types::InodeId;
 use wire::details::AclKind;
 use wire::names::{MetaError, XATTR_ALL_MAX, XATTR_LIST_MAX, XATTR_NAME_MAX, XATTR_VALUE_MAX, XattrMode};
+use wire::quota_units::xattr_bytes;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Value(pub Blob);

@@ -4,7 +4,7 @@ use crate::file_snapshots::{file, new as new_snapshot};
 use crate::world::{World, new, unlink};
 use meta_state::{BaseChange, Command, Outcome, ROOT};
 use types::InodeId;
-use wire::details::Usage;
+use wire::details::{AclKind, Usage};
 use wire::file_snapshots::{Change, SnapshotId};
 use wire::holders::HOLDERS_LEVEL;
 use wire::names::MetaError::QuotaExceeded;
@@ -74,6 +74,26 @@ fn large_metadata_counts_towards_both_limits_once_the_setting_is_on() {
         w.op(link(8)).unwrap();
         w.op(symlink).unwrap();
         assert_eq!(used(&w, file), Usage { bytes: 2 << 10, files: 4 });
+    }
+}
+
+#[test]
+fn an_inherited_access_control_list_counts_before_the_file_is_created() {
+    for is_per_user in [false, true] {
+        let (mut w, top, _) = limited(is_per_user, Usage { bytes: 0, files: 6 });
+        count_metadata(&mut w);
+        let entry = |tag: u16, id: u32| [&tag.to_le_bytes()[..], &6_u16.to_le_bytes(), &id.to_le_bytes()].concat();
+        let users = (0..400).map(|id| entry(2, id));
+        let entries = [entry(1, u32::MAX)].into_iter().chain(users).chain([4, 16, 32].map(|tag| entry(tag, u32::MAX)));
+        let value = 2_u32.to_le_bytes().into_iter().chain(entries.flatten()).collect();
+        let name = AclKind::Default.xattr().into();
+        w.op(MetaOp::Setxattr { ino: top, name, value, mode: XattrMode::Either }).unwrap();
+        let file = make(&mut w, top, "fits", FileKind::File);
+        assert_eq!(used(&w, file).files, 5);
+        let new = NewInode { uid: 7, ..new() };
+        let another =
+            MetaOp::MakeNode { parent: top, name: "over".into(), new, umask: 0, kind: FileKind::File, rdev: 0 };
+        assert_eq!(w.op(another), Err(QuotaExceeded));
     }
 }
 

@@ -122,7 +122,8 @@ impl ChunkServers {
             .filter(|(id, _)| site.is_none() || site_of(id) == site_of(cs))
             .map(|(_, s)| s.space.allocated)
             .sum();
-        (free < this.space.allocated + going).then_some(MetaError::CsFull)
+        let has_effect = this.is_running(cx.now) || cx.state.replicas_on(*cs) > 0;
+        (has_effect && free < this.space.allocated + going).then_some(MetaError::CsFull)
     }
 
     /// Updates the set of leaving servers, and drops released servers that have no replicas left.

@@ -106,3 +106,19 @@ fn a_rollback_that_lacks_space_leaves_no_file_missing_or_exposed() -> Result<()>
     ensure!(restored == c.sh(&format!("cd mount/private/.snapshots/one; {LIST_ACCESS}"))?, "{restored}");
     Ok(())
 }
+
+#[test]
+fn a_rollback_makes_room_for_large_attributes() -> Result<()> {
+    let Some(mut c) = super::cluster("rollback-attributes", 1, "1:1")? else { return Ok(()) };
+    c.mount("mount")?;
+    c.sh("pstorage config set mds.quota.metadata=1; mkdir mount/q; cd mount/q
+        for n in 1 2 3 4; do echo old >$n; setfattr -n user.x -v $(printf %020000d 0) $n; done
+        pstorage fs snapshot /q@a; echo new | tee 1 2 3 4; sync .; pstorage attr set -p /q quota-files=30")?;
+    ensure!(c.json("attr get -p /q")?["used-files"] == 80);
+    c.refused("fs rollback /q@a", "is unchanged: the snapshot exceeds")?;
+    // This has room for the snapshot, but not for both versions.
+    c.ok("attr set -p /q quota-files=100")?;
+    c.ok("fs rollback /q@a")?;
+    ensure!(describe(&c, "/q")? == describe(&c, "/q/.snapshots/a")?);
+    Ok(())
+}

@@ -34,6 +34,7 @@ fn a_restored_file_keeps_its_base_only_while_it_reads_from_it() -> Result<()> {
     c.sh("cp old mount/app/partly; cp old mount/app/whole; pstorage fs snapshot /app@monday; rm mount/app/*")?;
     c.sh("pstorage fs rollback /app@monday; pstorage fs snapshot --delete /app@monday")?;
     wait_until_held(&c, "clone_base", (12, 12))?;
+    ensure!(c.ok("space /app")?.contains("kept for clones"), "the bases belong to the directory of their clones");
     // One block in the middle chunk stays inherited. This file has the lower inode number, so it is examined first.
     c.sh("head -c 3M /dev/urandom >new; cp old expected
         for file in mount/app/partly expected; do
@@ -85,6 +86,16 @@ fn shared_data_is_not_promised_to_return() -> Result<()> {
 
     c.sh("pstorage fs mkdir /d; pstorage fs put -q data /d/old; pstorage fs snapshot /d@monday; pstorage fs put -q data /d/new")?;
     wait_until_held(&c, "file", (8, 4))
+}
+
+#[test]
+fn an_encoded_file_that_only_a_snapshot_keeps_is_decoded_with_its_directory() -> Result<()> {
+    let c = cluster("holders-decoded", 1, 3, "2:1")?;
+    c.sh("head -c 9M /dev/urandom >data; pstorage fs mkdir /d; pstorage fs put -q data /d/file
+        pstorage attr set -p -R /d encoding=2+1; pstorage encode -p /d --now --wait
+        pstorage fs snapshot /d@a; pstorage fs rm /d/file; pstorage attr set -p -R /d encoding=none
+        pstorage fs cat /d/.snapshots/a/file | cmp - data")
+        .map(drop)
 }
 
 #[test]
