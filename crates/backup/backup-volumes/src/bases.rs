@@ -22,6 +22,7 @@ use types::InodeId;
 use types::snapshots::Snapshot;
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::history::History;
+use volume_admin::snapshots::mirrored;
 use volume_admin::snapshots::names::BACKUP_PREFIX;
 use volume_admin::volumes::{self, VolumeFile, backups};
 use volume_admin::{Engines, snapshots};
@@ -114,6 +115,7 @@ impl<'a> Bases<'a> {
             );
             files.push(file);
         }
+        mirrored::check_one_instant(self.engines, link, &files)?;
         let inodes = files.iter().map(|file| file.ino).collect();
         let Some(claims) = Claims::take(self.at, inodes, self.repository(), gives_way)? else { return Ok(None) };
         files.iter().try_for_each(|file| self.delete_leftovers(link, file, earlier))?;

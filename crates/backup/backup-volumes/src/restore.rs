@@ -1,6 +1,6 @@
 //! Restores one volume of a backup, as a new volume or as an image file.
 
-use crate::catalog::short_id;
+use crate::catalog::{identity_tag, short_id, tag};
 use crate::directories::paths::is_path;
 use crate::error::{classify, to_io};
 use crate::metadata::METADATA;
@@ -29,7 +29,7 @@ use volume_admin::copy::Configure;
 use volume_admin::copy::pipeline::Pipeline;
 use volume_admin::snapshots::damage::{self, DamageState};
 use volume_admin::volumes::inventory::data_bytes;
-use volume_admin::volumes::{self, VolumeFile};
+use volume_admin::volumes::{self, VolumeFile, serial_number};
 use volume_stack::{Volume, keyring};
 use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
@@ -113,6 +113,11 @@ impl VolumeBackup {
         self.image.size()
     }
 
+    /// The oldest backups lack it.
+    fn identity(&self) -> Option<[u8; 16]> {
+        u128::from_str_radix(tag(&self.backup, &identity_tag(&self.name)), 16).ok().map(u128::to_be_bytes)
+    }
+
     /// Fails for a backup whose content is probably wrong, unless the user accepts damage.
     fn check_trusted(&self) -> Result<()> {
         anyhow::ensure!(
@@ -146,6 +151,10 @@ impl VolumeBackup {
         let complete = self.fill(engines, link, &file, reserve, observer).and_then(|(mut link, losses)| {
             if self.settings.is_damaged || !losses.0.is_empty() {
                 DamageState::of(engines, &mut link, file.ino)?.require(&mut link, file.ino, true, &[])?;
+            }
+            // Under another name, it is a copy beside the original.
+            if let Some(original) = self.identity().filter(|_| name == self.name) {
+                serial_number::adopt(&mut link, file.ino, name, original, observer)?;
             }
             match &unfinished {
                 Some(unfinished) => unfinished.publish(&mut link, &file)?,

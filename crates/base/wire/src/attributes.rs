@@ -35,6 +35,20 @@ macro_rules! table {
     ($($entry:ident = $name:expr => $readers:ident;)*) => {
         $(pub const $entry: Attribute = Attribute { name: $name, readers: Readers::$readers };)*
         const ALL: &[Attribute] = &[$($entry),*];
+
+        /// The entries, for a decision that each new attribute needs.
+        #[allow(non_camel_case_types, clippy::upper_case_acronyms)]
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Entry {
+            $($entry),*
+        }
+
+        impl Entry {
+            pub fn of(name: &[u8]) -> Option<Entry> {
+                let all = [$(($entry, Entry::$entry)),*];
+                all.into_iter().find(|(attribute, _)| attribute.matches(name)).map(|(_, entry)| entry)
+            }
+        }
     };
 }
 

@@ -3,6 +3,7 @@
 //! One thread reads, and another sends keep-alives. A silent link therefore ends the connection, but a busy peer does not.
 
 use crate::peers::{Peer, parse_address};
+use crate::properties::Properties;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mirror::{Frame, Refusal};
 use session::link::Link;
@@ -65,6 +66,11 @@ impl Writer {
     pub fn announce(&self, bytes: u64) -> io::Result<()> {
         self.send(&Frame::KeepAlive, &bytes.to_le_bytes())
     }
+
+    /// Tells the receiver the properties of the next stream's volume. Release 0.4 ignores them.
+    pub fn describe(&self, properties: &Properties) -> io::Result<()> {
+        self.send(&Frame::KeepAlive, &properties.encode())
+    }
 }
 
 pub(crate) struct Channel {
@@ -77,6 +83,8 @@ pub(crate) struct Channel {
     data: Cursor<Vec<u8>>,
     /// What the peer has last passed to [`Writer::announce`].
     pub announced: Option<u64>,
+    /// Likewise for [`Writer::describe`].
+    pub properties: Option<Properties>,
     /// Dropping it ends the keep-alives.
     _alive: Sender<()>,
 }
@@ -243,6 +251,7 @@ impl Channel {
             frames,
             data: Cursor::default(),
             announced: None,
+            properties: None,
             _alive,
         };
         std::thread::Builder::new().name("mirror-read".into()).spawn(move || {
@@ -285,7 +294,10 @@ impl Channel {
     pub fn receive(&mut self, mut idle: impl FnMut() -> Result<()>) -> Result<Frame> {
         loop {
             match self.poll(POLL_INTERVAL)? {
-                Some((Frame::KeepAlive, payload)) => self.announced = payload.try_into().ok().map(u64::from_le_bytes),
+                Some((Frame::KeepAlive, payload)) => match payload[..].try_into() {
+                    Ok(bytes) => self.announced = Some(u64::from_le_bytes(bytes)),
+                    Err(_) => self.properties = Properties::decode(&payload),
+                },
                 Some((frame, payload)) => {
                     self.data = Cursor::new(payload);
                     return Ok(frame);

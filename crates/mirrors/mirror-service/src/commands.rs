@@ -20,7 +20,7 @@ use volume_admin::budget::guard::{Accuracy, Need, Work};
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{clones, mirrored};
 use volume_admin::volumes::inventory::data_bytes;
-use volume_admin::volumes::{self, VolumeFile};
+use volume_admin::volumes::{self, VolumeFile, encryption};
 use wire::volume::mirrors::{MirrorEvent, snapshot_name};
 
 /// The cluster that this process belongs to.
@@ -96,6 +96,23 @@ fn mark_promotion(site: &mut ClusterSite, is_promoting: bool) -> Result<()> {
     }
     let (ino, attempt) = (site.ino, site.attempt.clone());
     save_attempt(site.link()?, ino, &attempt)
+}
+
+/// Warns of the copies that no gateway on this host could open. Their keys may be lost together with the primary.
+fn warn_of_missing_keys(link: &mut Link, names: &[String], observer: &dyn Observer) -> Result<()> {
+    for name in names {
+        if let Some((ino, _)) = volumes::peek(link, name)?
+            && let Some(header) = encryption::header(link, ino)?
+            && !encryption::can_unlock(&header)
+        {
+            observer.warn(&format!(
+                "volume `{name}` cannot be opened here: it needs the primary's encryption key `{}`, which this host lacks. \
+                 Install that key on the hosts of this cluster; if the name is taken, see `pstorage volume rekey --help`",
+                header.key
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
@@ -266,6 +283,8 @@ impl<'a> Local<'a> {
                 _ = mark_promotion(&mut side.site, was_promoting);
             }
             reverted_to = result?;
+            // The promotion has happened, whatever this finds.
+            _ = warn_of_missing_keys(side.site.link()?, &side.mirror.volumes, self.observer);
             make_due(&mut side.site)
         })?;
         Ok(Outcome { reverted_to, has_undone_failback: undo.is_some() && reverted_to == undo, ..outcome })
@@ -302,6 +321,7 @@ impl<'a> Local<'a> {
                 _ => return Err(incomplete()),
             }
         }
+        warn_of_missing_keys(&mut link, &mirror.volumes, self.observer)?;
         for (volume, clone) in mirror.volumes.iter().zip(&names) {
             let base = format!("{volume}@{}", snapshot_name(point.id));
             clones::clone(self.engines, &mut link, &base, clone, &|_, _| Ok(()), self.observer)?;

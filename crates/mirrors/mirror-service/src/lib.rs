@@ -7,6 +7,7 @@
 //! | `channel` | An authenticated and encrypted connection. |
 //! | [`store`] | Lists and locks the mirrors. |
 //! | `members` | Finds the volumes of a mirror. |
+//! | `properties` | What a copy takes over besides the content. |
 //! | `site` | Runs the steps of the state machine in this cluster. |
 //! | `outgoing` | Sends requests and streams. |
 //! | `incoming` | Serves one connection of a peer. |
@@ -22,6 +23,7 @@ mod incoming;
 mod members;
 mod outgoing;
 pub mod peers;
+mod properties;
 mod service;
 mod site;
 pub mod store;

@@ -1,6 +1,7 @@
 //! Sends a mirror's requests and streams, limits their rate, and records their progress and their result.
 
 use crate::channel::{Channel, PAYLOAD_MAX, POLL_INTERVAL, Writer, check_progress, keep_session, supervise};
+use crate::properties::Properties;
 use crate::site::ClusterSite;
 use crate::store::AttemptRecord;
 use crate::{Local, members, peers};
@@ -111,10 +112,13 @@ impl ClusterSite<'_> {
         let sources = names.iter().map(|name| volumes::inode_of(link, name)).collect::<Result<Vec<_>>>()?;
         let mut next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
         let frames = DataFrames { writer: channel.writer.clone(), meter: &meter, rate, bucket: TokenBucket::default() };
-        let whole = transfer.base.is_none().then(|| volumes::get(link, &transfer.volume)).transpose()?;
+        let source = volumes::get(link, &transfer.volume)?;
+        let properties = Properties::of(link, &source)?;
+        let whole = transfer.base.is_none().then_some(source);
         let work = || {
             let writer = frames.writer.clone();
             writer.send(&request, &[])?;
+            writer.describe(&properties)?;
             // The amount serves only the receiver's messages.
             if let Some(bytes) = whole.as_ref().and_then(|file| data_bytes(at, file).ok()) {
                 writer.announce(bytes)?;

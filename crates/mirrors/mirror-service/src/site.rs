@@ -223,6 +223,7 @@ impl Site for ClusterSite<'_> {
         // The sender may take long to find the changes.
         ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
         let announced = channel.announced.take();
+        let properties = channel.properties.take();
         let (decoder, header) = Decoder::new(channel)?;
         ensure!(is_acceptable(&header, transfer), Refusal::Changed(name.clone()));
         if volumes::peek(&mut link, name)?.is_none() {
@@ -233,6 +234,9 @@ impl Site for ClusterSite<'_> {
             })?;
         }
         let file = members::lock(&mut link, id, std::slice::from_ref(name))?.remove(0);
+        if let Some(properties) = properties {
+            properties.apply(&mut link, &file, observer)?;
+        }
         let present = if header.base.is_none() { data_bytes(self.local.at, &file).unwrap_or(0) } else { 0 };
         self.reserve.expect(file.layout, remaining_bytes(&header, announced, present));
         let link = mirrored::apply(engines, link, file.clone(), (decoder, header), &mut self.reserve, observer);

@@ -48,7 +48,8 @@ pub enum Reply {
 /// The head of a sealed frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Frame {
-    /// Before a stream, its payload may be the stream's amount of data, as eight bytes in little-endian order.
+    /// Before a stream, its payload may be the stream's amount of data, as eight bytes in little-endian order. A longer
+    /// payload has the properties of the stream's volume.
     KeepAlive,
     /// The frame's payload is the next part of a snapshot stream.
     Data,

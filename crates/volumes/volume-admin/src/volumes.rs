@@ -10,6 +10,7 @@ pub mod mapped;
 mod marks;
 pub mod replacement;
 pub mod rewrite;
+pub mod serial_number;
 pub(crate) mod space;
 
 pub(crate) use marks::set_byte_lock;

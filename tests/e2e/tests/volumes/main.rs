@@ -40,6 +40,7 @@ mod progress;
 mod protection;
 mod proxmox;
 mod restore;
+mod same_disk;
 mod snapshot_model;
 mod snapshot_standbys;
 mod snapshots;

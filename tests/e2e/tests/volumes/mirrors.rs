@@ -23,7 +23,7 @@ pub fn site(name: &str) -> Result<ManualCluster> {
 }
 
 /// East may create the volumes `v*` in west.
-fn pair(test: &str) -> Result<(ManualCluster, ManualCluster, String)> {
+pub fn pair(test: &str) -> Result<(ManualCluster, ManualCluster, String)> {
     let (east, west) = (site(&format!("{test}-east"))?, site(&format!("{test}-west"))?);
     let token =
         west.ok(&format!("mirror peer token east --volumes v* --advertise {},{}", west.address(1), west.address(2)))?;

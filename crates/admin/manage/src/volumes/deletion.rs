@@ -12,7 +12,7 @@ use types::InodeId;
 use volume_admin::snapshots::history::History;
 use volume_admin::snapshots::{self, delete_history, delete_volume, native};
 use volume_admin::volumes::inventory::Inventory;
-use volume_admin::volumes::{self, deleted};
+use volume_admin::volumes::{self, deleted, serial_number};
 
 pub use wire::volume::deleted::DeletedSummary;
 
@@ -192,6 +192,9 @@ impl Volumes<'_> {
         let new_name = new_name.unwrap_or(selection.name);
         self.0.with_link(|link| {
             deleted::restore(link, &newest.name, new_name)?;
+            if let Err(e) = serial_number::make_unique(link, new_name, self.0.observer()) {
+                self.0.observer().warn(&format!("the volume may have the serial number of a restored one: {e:#}"));
+            }
             if let Err(e) = mirror_service::release_if_orphaned(link, new_name) {
                 self.0.observer().warn(&format!("the volume may still have the snapshot of a removed mirror: {e:#}"));
             }

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 /// The feature level from which every leader keeps writers away from the copies of a mirror.
 pub const MIRROR_LEVEL: u16 = 16;
+/// The feature level from which the record of a mirror can say that its volumes have changed.
+pub const MEMBERSHIP_LEVEL: u16 = 18;
 /// The listing of mirrors, and their events.
 pub const MIRRORS: Features = Features((MIRROR_LEVEL as u64) << 32);
 

@@ -21,6 +21,7 @@ use session::link::Link;
 use session::observer::Observer;
 use session::{ensure_as, files};
 use snapshot_stream::{Decoder, Header};
+use std::collections::BTreeMap;
 use std::io::Read;
 use types::InodeId;
 use types::snapshots::Snapshot;
@@ -63,6 +64,42 @@ pub(super) fn check_no_base(link: &mut Link, file: &VolumeFile, action: &str) ->
 pub fn recovery_points(link: &mut Link, ino: InodeId) -> Result<Vec<Snapshot>> {
     let all = native::list(link, ino)?.snapshots.into_iter().map(|listed| describe(listed.snapshot));
     Ok(all.filter(|snapshot| !snapshot.is_deleted && is_mirror_snapshot(&snapshot.name)).collect())
+}
+
+/// Fails unless those of the volumes that are copies of the same mirror have the content of one recovery point.
+pub fn check_one_instant(engines: Engines, link: &mut Link, files: &[VolumeFile]) -> Result<()> {
+    let mut groups = BTreeMap::<InodeId, Vec<&VolumeFile>>::new();
+    for file in files {
+        if let Some(mirror) = volumes::marks(link, file.ino)?.mirror {
+            groups.entry(mirror).or_default().push(file);
+        }
+    }
+    for group in groups.values().filter(|group| group.len() > 1) {
+        ensure_as!(
+            Busy,
+            is_at_one_point(engines, link, group)?,
+            "volume `{}` and the other copies of its mirror are from different instants, because a transfer is under way; try \
+             again when `pstorage mirror status` shows that it has ended",
+            group[0].name
+        );
+    }
+    Ok(())
+}
+
+fn is_at_one_point(engines: Engines, link: &mut Link, copies: &[&VolumeFile]) -> Result<bool> {
+    let points = copies.iter().map(|copy| recovery_points(link, copy.ino)).collect::<Result<Vec<_>>>()?;
+    let find = |own: &[Snapshot], name: &str| own.iter().find(|point| point.name == name).cloned();
+    let in_all = |point: &Snapshot| points.iter().map(|own| find(own, &point.name)).collect::<Option<Vec<_>>>();
+    let Some(newest) = points[0].iter().rev().find_map(in_all) else { return Ok(false) };
+    for (copy, point) in copies.iter().zip(newest) {
+        if Rewrite::of(link, copy.ino)?.is_some()
+            || copy.size != point.size
+            || !History::of(engines, link, copy)?.changes(link, (&point, None), 0)?.is_empty()
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Releases the locks that this session's commands have taken on a volume.
