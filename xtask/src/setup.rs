@@ -287,7 +287,7 @@ pub fn for_ha_check() -> Vec<String> {
 pub fn for_counts() -> Vec<String> {
     let purpose = "counting instructions";
     let mut problems = install_packages(&[("valgrind", "valgrind", purpose)]);
-    problems.extend(install_crate("gungraun-runner", &format!("{UNOPTIMISED} gungraun-runner@0.20.1"), purpose));
+    problems.extend(install_crate("gungraun-runner", &format!("{UNOPTIMISED} gungraun-runner@0.20.2"), purpose));
     problems
 }
 

@@ -85,7 +85,7 @@ fn edits(n: usize) -> Vec<Vec<u8>> {
 }
 
 fn apply_edits(disk: &mut MemoryDisk, names: &[String], b: &[u8]) {
-    for c in b.chunks_exact(8).take(64) {
+    for c in b.as_chunks::<8>().0.iter().take(64) {
         let Some(name) = names.get(usize::from(c[0]) % names.len().max(1)) else { return };
         let bytes = read_file(disk, name);
         let used: Vec<usize> =

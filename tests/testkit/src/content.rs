@@ -14,7 +14,7 @@ pub fn random_file(path: &Path, mib: u64, seed: u64) -> Result<()> {
     let rng = Rng::from_parts(&[seed, mib]);
     let mut piece = vec![0; BUFFER_SIZE];
     for _ in 0..mib {
-        for word in piece.chunks_exact_mut(8) {
+        for word in piece.as_chunks_mut::<8>().0 {
             word.copy_from_slice(&rng.next().to_le_bytes());
         }
         file.write_all(&piece).with_context(|| format!("failed to write `{}`", path.display()))?;

@@ -140,7 +140,7 @@ pub(crate) fn evaluate(advice: Advice, disks: &[Disk], verdict: &mut Verdict) {
             let (id, host, reason) = (disk.server.id, disk.host(), device.reason.as_deref().unwrap_or_default());
             let finding = format!("{device} of chunk server {id} on {host} is failing: {reason}");
             let remedy = advice.replace_disk(&disk.server).after("Before it fails,");
-            let failed = Some(id).filter(|_| has_disk_failed(&disk.server));
+            let failed = has_disk_failed(&disk.server).then_some(id);
             verdict.warn(
                 Warning::new(WarningCode::DiskFailing, finding)
                     .with_subject(format!("{id} {}", device.path))

@@ -222,7 +222,7 @@ fn check_chunk_server(advice: Advice, c: &CsReport, v: &mut Verdict) {
             false => format!("Correct that, and run `pstorage service csd restart` {there}").into(),
         });
         // A server that has stopped since its error needs to be started first.
-        let servers = Some(c.id).filter(|_| c.alive || has_disk_failed(c));
+        let servers = (c.alive || has_disk_failed(c)).then_some(c.id);
         v.warn(
             Warning::new(WarningCode::CsError, format!("chunk server {name}: {}", c.trouble))
                 .with_subject(c.id)

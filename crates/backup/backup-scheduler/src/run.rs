@@ -168,7 +168,7 @@ impl Run<'_> {
                 let objects = if objects == 1 { "1 object is".into() } else { format!("{objects} objects are") };
                 let backups = if backups == 1 { "1 backup".into() } else { format!("{backups} backups") };
                 let damage = format!("{objects} damaged or missing, and {backups} cannot be restored");
-                self.runs.maintenance.on_verified(Some(damage).filter(|_| !report.is_healthy()), now);
+                self.runs.maintenance.on_verified((!report.is_healthy()).then_some(damage), now);
             }
             Err(e) => {
                 self.control.warn(&format!("cannot verify the target: {e:#}"));

@@ -76,7 +76,9 @@ impl Authority {
     pub fn encode(&self) -> Vec<u8> {
         let key = self.key.serialize_der();
         let stored = Stored { cluster: self.cluster, key, certificate: self.certificate.clone() };
-        postcard::to_extend(&stored, vec![VERSION]).expect("ids and bytes are serializable")
+        let mut bytes = vec![VERSION];
+        postcard::to_extend(&stored, &mut bytes).expect("ids and bytes are serializable");
+        bytes
     }
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Authority, AuthorityError> {

@@ -37,7 +37,7 @@ impl Session {
         LessSafeKey::new(UnboundKey::from(key))
     }
     pub(crate) fn seal<T: Serialize>(&self, what: &'static str, message: &T) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(message, Vec::new()).expect("strings and bytes are serializable");
+        let mut bytes = postcard::to_vec(message).expect("strings and bytes are serializable");
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         self.key(what)
             .seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)

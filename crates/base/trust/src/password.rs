@@ -114,7 +114,9 @@ impl Record {
     /// Encodes the record as a version byte followed by postcard.
     pub fn encode(&self) -> Vec<u8> {
         let stored = Stored { setup: self.setup.serialize().to_vec(), entry: self.entry.serialize().to_vec() };
-        postcard::to_extend(&stored, vec![VERSION]).expect("bytes are serializable")
+        let mut bytes = vec![VERSION];
+        postcard::to_extend(&stored, &mut bytes).expect("bytes are serializable");
+        bytes
     }
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Record, PasswordError> {

@@ -113,7 +113,7 @@ impl fmt::Display for Token {
         };
         let stored: Stored =
             (self.secret, self.authority.clone(), role, self.cluster_name.clone(), self.addresses.clone());
-        let mut bytes = postcard::to_extend(&stored, Vec::new()).map_err(|_| fmt::Error)?;
+        let mut bytes = postcard::to_vec(&stored).map_err(|_| fmt::Error)?;
         bytes.extend_from_slice(&crate::digest(&bytes)[..CHECKSUM_LEN]);
         write!(f, "{PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
     }

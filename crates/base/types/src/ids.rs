@@ -23,32 +23,68 @@ macro_rules! id {
     };
 }
 
-id!(/// An inode number: a 12-bit shard and a 52-bit counter. Never reused. The root directory is 1.
-    InodeId(u64), "ino");
-id!(/// A chunk id: a 12-bit shard and a 52-bit counter. Never reused, and never derived from (file, index).
-    ChunkId(u64), "chunk");
-id!(/// A client session id: a 12-bit shard and a 52-bit counter. Never reused.
-    SessionId(u64), "session");
-id!(/// A chunk server id. The first chunk server of a cluster gets 1025.
-    CsId(u32), "cs");
-id!(/// A metadata server id, starting at 1.
-    MdsId(u32), "mds");
-id!(/// A replica id. Every join, replacement and re-creation assigns a new one, and a server never reverts to a
+id!(
+    /// An inode number: a 12-bit shard and a 52-bit counter. Never reused. The root directory is 1.
+    InodeId(u64),
+    "ino"
+);
+id!(
+    /// A chunk id: a 12-bit shard and a 52-bit counter. Never reused, and never derived from (file, index).
+    ChunkId(u64),
+    "chunk"
+);
+id!(
+    /// A client session id: a 12-bit shard and a 52-bit counter. Never reused.
+    SessionId(u64),
+    "session"
+);
+id!(
+    /// A chunk server id. The first chunk server of a cluster gets 1025.
+    CsId(u32),
+    "cs"
+);
+id!(
+    /// A metadata server id, starting at 1.
+    MdsId(u32),
+    "mds"
+);
+id!(
+    /// A replica id. Every join, replacement and re-creation assigns a new one, and a server never reverts to a
     /// lower one. 0 means "the initial replica, whatever its id" and is allowed only in a write with seq 1.
-    ReplicaId(u32), "copy");
-id!(/// The sequence number of a record within a chunk. The first write is 1; 0 means that nothing was written.
-    Seq(u64), "s");
-id!(/// The version of a chunk's view. It starts at 1 and increases with each change.
-    ViewVer(u32), "v");
-id!(/// Identifies one run of a client, chunk server or metadata server. Chosen at random when it starts.
-    Incarnation(u64), "inc");
-id!(/// A hash of the kernel's boot id and the shared-memory ring's id. If two replies carry the same verifier,
+    ReplicaId(u32),
+    "copy"
+);
+id!(
+    /// The sequence number of a record within a chunk. The first write is 1; 0 means that nothing was written.
+    Seq(u64),
+    "s"
+);
+id!(
+    /// The version of a chunk's view. It starts at 1 and increases with each change.
+    ViewVer(u32),
+    "v"
+);
+id!(
+    /// Identifies one run of a client, chunk server or metadata server. Chosen at random when it starts.
+    Incarnation(u64),
+    "inc"
+);
+id!(
+    /// A hash of the kernel's boot id and the shared-memory ring's id. If two replies carry the same verifier,
     /// the server's host has not lost its memory in between.
-    BootVerifier(u64), "boot");
-id!(/// Raft term.
-    Term(u64), "term");
-id!(/// The internal id of a cluster, chosen at random when the cluster is created.
-    ClusterId(u128), "cluster");
+    BootVerifier(u64),
+    "boot"
+);
+id!(
+    /// Raft term.
+    Term(u64),
+    "term"
+);
+id!(
+    /// The internal id of a cluster, chosen at random when the cluster is created.
+    ClusterId(u128),
+    "cluster"
+);
 
 impl SessionId {
     /// The session that the metadata leader uses when it operates on a chunk without a lease holder.

@@ -129,9 +129,9 @@ mod tests {
         let plain =
             [(7, LeaseKind::Read, u64::MAX), (u64::MAX, LeaseKind::Write, 0), (1 << 62, LeaseKind::None, 1 << 63)]
                 .map(lease);
-        let encoded = postcard::to_extend(&plain[..], Vec::new()).unwrap();
+        let encoded = postcard::to_vec(&plain[..]).unwrap();
         let packed: HeldLeases = postcard::from_bytes(&encoded).unwrap();
-        assert_eq!(postcard::to_extend(&packed, Vec::new()).unwrap(), encoded);
+        assert_eq!(postcard::to_vec(&packed).unwrap(), encoded);
         assert_eq!(Vec::from_iter(packed), plain);
     }
 }

@@ -386,7 +386,8 @@ fn encode_head<T: Serialize>(m: &T) -> Vec<u8> {
     // The capacity covers the most frequent messages: the head of a small write, and anything shorter.
     let mut head = Vec::with_capacity(FRAME_HEADER_LEN + WRITE_HEADER_LEN + 16);
     head.resize(FRAME_HEADER_LEN, 0);
-    postcard::to_extend(m, head).expect("all message types are serializable with postcard")
+    postcard::to_extend(m, &mut head).expect("all message types are serializable with postcard");
+    head
 }
 
 fn encode_postcard<T: Serialize>(opcode: u16, m: &T, payload: Bytes) -> Encoded {

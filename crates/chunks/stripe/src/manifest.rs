@@ -110,7 +110,7 @@ impl Manifest {
 
     /// Returns whole blocks.
     pub fn encode(&self) -> Vec<u8> {
-        let body = postcard::to_allocvec(&self.stored).expect("postcard can encode a manifest");
+        let body = postcard::to_vec(&self.stored).expect("postcard can encode a manifest");
         let mut bytes = Vec::with_capacity(HEADER_LEN + body.len());
         bytes.extend(MAGIC);
         bytes.extend(checksum::crc32c(&body).to_le_bytes());

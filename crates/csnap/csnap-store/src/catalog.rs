@@ -111,7 +111,8 @@ impl Catalog {
 
     /// Returns the pages that the catalog needs, or `None` if it does not fit.
     pub(crate) fn encode(&self, store: StoreId) -> Option<Vec<Bytes>> {
-        let mut bytes = postcard::to_extend(self, vec![0; 4]).ok()?;
+        let mut bytes = vec![0; 4];
+        postcard::to_extend(self, &mut bytes).ok()?;
         let length = bytes.len() as u32 - 4;
         bytes[..4].copy_from_slice(&length.to_le_bytes());
         let pages = bytes.chunks(BODY_LEN).zip(CATALOG_PAGES).map(|(body, at)| seal(store, Kind::Catalog, at, body));
@@ -148,7 +149,7 @@ pub(crate) struct Header {
 
 impl Header {
     pub fn encode(&self, store: StoreId) -> Bytes {
-        let body = postcard::to_allocvec(self).expect("postcard can encode integers");
+        let body = postcard::to_vec(self).expect("postcard can encode integers");
         seal(store, Kind::Header, HEADER_PAGE, &body)
     }
 

@@ -99,7 +99,7 @@ impl Superblock {
         }
         let mut body = &frame.body[MAGIC.len()..];
         let [chunk_size, journal_pages, group_blocks, flags] = [(); 4].map(|()| body.get_u32_le());
-        let origin = Some(body.get_u128().to_be_bytes()).filter(|_| flags == 1);
+        let origin = (flags == 1).then_some(body.get_u128().to_be_bytes());
         let superblock = Superblock { id: frame.store, chunk_size, journal_pages, group_blocks, origin };
         superblock.validate().map_err(|_| corrupt())?;
         // This also rejects unknown flags and reserved bytes that are not zero.

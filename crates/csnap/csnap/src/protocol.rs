@@ -24,7 +24,9 @@ pub enum Message {
 
 impl Message {
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(self, vec![VERSION]).expect("postcard can encode every message").into()
+        let mut bytes = vec![VERSION];
+        postcard::to_extend(self, &mut bytes).expect("postcard can encode every message");
+        bytes.into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Message> {

@@ -91,7 +91,7 @@ impl Incoming {
     pub(crate) fn compute_sums(&mut self) {
         let Ok(Request { op: crate::request::Op::Write(write, data), .. }) = self.request() else { return };
         if !data.is_empty() && write.offset.is_multiple_of(BLOCK as u64) && data.len().is_multiple_of(BLOCK) {
-            self.sums = Some(data.chunks_exact(BLOCK).map(checksum::crc32c).collect());
+            self.sums = Some(data.as_chunks::<BLOCK>().0.iter().map(|block| checksum::crc32c(block)).collect());
         }
     }
     /// Returns the size of the whole request in bytes.

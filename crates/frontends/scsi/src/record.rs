@@ -178,7 +178,7 @@ impl Record {
         loop {
             let dropped = self.announcements.extract_if(.., |announcement| announcement.revision < oldest_kept);
             self.pruned = dropped.map(|announcement| announcement.revision).fold(self.pruned, u64::max);
-            let body = postcard::to_allocvec(self).expect("postcard can encode a record");
+            let body = postcard::to_vec(self).expect("postcard can encode a record");
             if HEADER_SIZE + body.len() <= RECORD_MAX || oldest_kept > self.revision || oldest_kept == u64::MAX {
                 return [&MAGIC[..], &VERSION.to_le_bytes(), &checksum::crc32c(&body).to_le_bytes(), &body].concat();
             }

@@ -21,7 +21,9 @@ pub const DEAD_MOUNT: &str = "pstorage-dead-mount";
 pub struct Unreadable;
 
 pub fn encode(document: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(document, vec![DOCUMENT_VERSION]).expect("postcard can encode every document")
+    let mut bytes = vec![DOCUMENT_VERSION];
+    postcard::to_extend(document, &mut bytes).expect("postcard can encode every document");
+    bytes
 }
 
 /// A document that has never been written is empty.

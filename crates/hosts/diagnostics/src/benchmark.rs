@@ -89,7 +89,7 @@ impl Measurement {
 /// Returns data that cannot be compressed.
 fn random_data(rng: &mut Rng, n: usize) -> Bytes {
     let mut b = AlignedBuf::zeroed(n);
-    for w in b.chunks_exact_mut(8) {
+    for w in b.as_chunks_mut::<8>().0 {
         w.copy_from_slice(&rng.next().to_le_bytes());
     }
     b.freeze()

@@ -139,7 +139,7 @@ fn encode_entry(e: &pb::Entry) -> (u8, Bytes) {
     match change_of(e) {
         None => (COMMAND, e.data.clone()),
         Some(v2) => {
-            let bytes = postcard::to_extend(&change_from_pb(&v2), Vec::new());
+            let bytes = postcard::to_vec(&change_from_pb(&v2));
             (MEMBERSHIP, bytes.expect("serializing into a growable vector cannot fail").into())
         }
     }

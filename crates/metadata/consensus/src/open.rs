@@ -93,7 +93,7 @@ struct Meta {
 
 /// Encodes the metadata of a snapshot file.
 pub(crate) fn encode_meta(conf: &RaftConf, initial: bool) -> Bytes {
-    let meta = postcard::to_extend(&Meta { version: 1, initial, conf: conf.clone() }, Vec::new());
+    let meta = postcard::to_vec(&Meta { version: 1, initial, conf: conf.clone() });
     meta.expect("serializing into a growable vector cannot fail").into()
 }
 fn from_file(s: &SnapshotInfo) -> Result<(RamSnapshot, bool), &'static str> {

@@ -517,7 +517,8 @@ impl Command {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(128);
         bytes.push(COMMAND_VERSION);
-        postcard::to_extend(self, bytes).expect("postcard can encode every command")
+        postcard::to_extend(self, &mut bytes).expect("postcard can encode every command");
+        bytes
     }
 
     /// Decodes a command without panicking on any input. Nested batches are rejected.
@@ -658,7 +659,7 @@ mod flat {
     pub fn serialize<S: Serializer>(list: &[Command], s: S) -> Result<S::Ok, S::Error> {
         let mut seq = s.serialize_seq(Some(list.len()))?;
         for c in list {
-            let bytes = postcard::to_extend(c, Vec::new()).map_err(serde::ser::Error::custom)?;
+            let bytes = postcard::to_vec(c).map_err(serde::ser::Error::custom)?;
             seq.serialize_element(&Blob(bytes))?;
         }
         seq.end()
@@ -704,7 +705,7 @@ mod tests {
             for _ in 0..5_000 {
                 let mut next = tag.to_vec();
                 next.push(1);
-                next.extend(postcard::to_extend(&(inner.len() as u32), Vec::new()).unwrap());
+                next.extend(postcard::to_vec(&(inner.len() as u32)).unwrap());
                 next.extend(&inner);
                 inner = next;
             }

@@ -333,7 +333,8 @@ pub trait Row: Serialize + DeserializeOwned {
 pub fn encode<T: Row>(row: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     bytes.push(T::VERSION);
-    postcard::to_extend(row, bytes).expect("postcard can encode every row")
+    postcard::to_extend(row, &mut bytes).expect("postcard can encode every row");
+    bytes
 }
 
 /// Decodes a row without panicking on any input.
@@ -494,8 +495,8 @@ mod tests {
     #[test]
     fn a_blob_is_encoded_like_a_byte_vector() {
         let v: Vec<u8> = (0..200).collect();
-        let bytes = postcard::to_extend(&Blob(v.clone()), Vec::new()).unwrap();
-        assert_eq!(bytes, postcard::to_extend(&v, Vec::new()).unwrap());
+        let bytes = postcard::to_vec(&Blob(v.clone())).unwrap();
+        assert_eq!(bytes, postcard::to_vec(&v).unwrap());
         assert_eq!(postcard::from_bytes::<Blob>(&bytes).unwrap().0, v);
     }
 }

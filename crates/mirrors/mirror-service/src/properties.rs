@@ -22,7 +22,7 @@ impl Properties {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("the properties have only serializable parts")
+        postcard::to_vec(self).expect("the properties have only serializable parts")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Properties> {

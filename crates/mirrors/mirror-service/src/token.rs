@@ -45,7 +45,7 @@ impl Token {
 
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = postcard::to_allocvec(self).map_err(|_| fmt::Error)?;
+        let mut bytes = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         bytes.extend_from_slice(&trust::digest(&bytes)[..CHECKSUM_LEN]);
         write!(f, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
     }

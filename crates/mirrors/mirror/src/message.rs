@@ -80,7 +80,7 @@ pub enum Frame {
 
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("a frame has only serializable parts")
+        postcard::to_vec(self).expect("a frame has only serializable parts")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Frame> {

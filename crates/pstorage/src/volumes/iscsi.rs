@@ -253,7 +253,7 @@ fn parse_lun_setting(text: &str) -> Result<LunSetting, String> {
             _ => Err("cluster_mode must be 0 or 1".into()),
         },
         Some((name, value)) if name == "t10_dev_id" => {
-            Ok(LunSetting::T10DevId(Some(value.into()).filter(|_| !value.is_empty())))
+            Ok(LunSetting::T10DevId((!value.is_empty()).then(|| value.into())))
         }
         Some((name, value)) if name == "durability" => parse_durability(value).map(LunSetting::Durability),
         _ => Err("expected cluster_mode=0, cluster_mode=1, t10_dev_id=ID, durability=flush or durability=sync".into()),

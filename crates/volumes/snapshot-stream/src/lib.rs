@@ -98,9 +98,9 @@ impl<W: Write> Encoder<W> {
         let base = header.base.as_ref().map(|(uuid, name)| (*uuid, format!("{name}{suffix}")));
         let header = &Header { base, ..header.clone() };
         let (version, body) = match &header.encryption {
-            encryption if header.is_damaged => (STREAM_VERSION, postcard::to_allocvec(&(header, encryption, true))),
-            Some(encryption) => (ENCRYPTED_VERSION, postcard::to_allocvec(&(header, encryption))),
-            None => (PLAIN_VERSION, postcard::to_allocvec(header)),
+            encryption if header.is_damaged => (STREAM_VERSION, postcard::to_vec(&(header, encryption, true))),
+            Some(encryption) => (ENCRYPTED_VERSION, postcard::to_vec(&(header, encryption))),
+            None => (PLAIN_VERSION, postcard::to_vec(header)),
         };
         out.write_all(&[&MAGIC[..], &[version]].concat())?;
         let mut encoder = Encoder { out, crc: 0, written: 8 };

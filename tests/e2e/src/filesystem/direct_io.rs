@@ -106,7 +106,7 @@ impl Exerciser<'_> {
     fn write(&mut self, step: u64, offset: u64, len: u64) -> Result<()> {
         let (from, to) = (offset as usize, (offset + len) as usize);
         let data = self.memory.slice(len as usize);
-        data.chunks_exact_mut(16).enumerate().for_each(|(i, c)| {
+        data.as_chunks_mut::<16>().0.iter_mut().enumerate().for_each(|(i, c)| {
             c[..8].copy_from_slice(&step.to_le_bytes());
             c[8..].copy_from_slice(&(offset + 16 * i as u64).to_le_bytes());
         });

@@ -11,7 +11,7 @@ use std::time::Duration;
 use testkit::tools::run_in;
 
 const OUTPUT: &str = env!("CARGO_TARGET_TMPDIR");
-const AXE_VERSION: &str = "4.14.1";
+const AXE_VERSION: &str = "4.14.2";
 /// A page, and a button on it.
 const DIALOGS: [(&str, &str); 9] = [
     ("volumes", "Upload image"),

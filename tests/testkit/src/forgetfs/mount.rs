@@ -10,6 +10,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const DEVICE: &str = "/dev/fuse";
@@ -61,6 +62,7 @@ pub struct ForgetFs {
     backing: PathBuf,
     mountpoint: PathBuf,
     session: Option<BackgroundSession>,
+    has_ended: Arc<AtomicBool>,
 }
 
 impl ForgetFs {
@@ -91,9 +93,10 @@ impl ForgetFs {
             vec![MountOption::FSName("forgetfs".into()), MountOption::DefaultPermissions, MountOption::Dev];
         config.acl = SessionACL::All;
         config.n_threads = Some(options.threads.max(1));
-        let session = fuser::spawn_mount(Server(tree.clone()), &mountpoint, &config)
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let session = fuser::spawn_mount(Server(tree.clone(), has_ended.clone()), &mountpoint, &config)
             .map_err(|cause| MountError::Mount { path: mountpoint.clone(), cause })?;
-        Ok(ForgetFs { tree, backing, mountpoint, session: Some(session) })
+        Ok(ForgetFs { tree, backing, mountpoint, session: Some(session), has_ended })
     }
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
@@ -105,7 +108,7 @@ impl ForgetFs {
     }
     /// Returns true once the file system has been unmounted, including by another process.
     pub fn is_unmounted(&self) -> bool {
-        self.session.as_ref().is_none_or(|s| s.guard.is_finished())
+        self.has_ended.load(Ordering::Acquire)
     }
     /// Simulates a power cut: discards unsynced changes and fails all requests with EIO. Files that are open now keep
     /// failing after [`Self::power_on`].

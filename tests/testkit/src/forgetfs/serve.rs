@@ -4,8 +4,9 @@ use super::faults::Io;
 use super::tree::{Handle, ROOT, Tree, proc_path};
 use fuser::{
     Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow,
+    WriteFlags,
 };
 use nix::errno::Errno as Code;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag, fallocate, openat, readlinkat};
@@ -21,6 +22,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirEntryExt, FileExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The largest write that the kernel may send in one request, in bytes.
@@ -30,8 +32,8 @@ const CACHE_TTL: Duration = Duration::ZERO;
 /// Bypass the page cache and allow concurrent writes.
 const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
-/// The FUSE interface of a [`Tree`].
-pub struct Server(pub Arc<Tree>);
+/// The FUSE interface of a [`Tree`]. It sets the flag when its session has ended.
+pub struct Server(pub Arc<Tree>, pub Arc<AtomicBool>);
 
 /// Injects faults. This runs before the power lock is taken, so that a delayed request does not block a power cut.
 macro_rules! inject_faults {
@@ -53,12 +55,21 @@ macro_rules! respond {
     }};
 }
 
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.1.store(true, Ordering::Release);
+    }
+}
+
 impl Server {
     fn entry(&self, req: &Request, parent: INodeNo, name: &OsStr, owned: bool) -> io::Result<(u64, FileStat)> {
         let (ino, stat) = self.0.look_up(parent.0, name)?;
-        if owned && (req.uid(), req.gid()) != (stat.st_uid, stat.st_gid) {
+        if let Some((uid, gid)) = req.uid().zip(req.gid())
+            && owned
+            && (uid, gid) != (stat.st_uid, stat.st_gid)
+        {
             let (fd, _) = self.0.node(ino)?;
-            chown(&fd, Some(req.uid()), Some(req.gid()))?;
+            chown(&fd, Some(uid), Some(gid))?;
             return Ok((ino, self.0.stat(ino)?));
         }
         Ok((ino, stat))
@@ -149,24 +160,9 @@ impl Filesystem for Server {
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         respond!(self, reply, self.0.stat(ino.0), |r: ReplyAttr, s| r.attr(&CACHE_TTL, &attr(ino.0, &s)))
     }
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<fuser::BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
+        let SetAttr { mode, uid, gid, size, atime, mtime, .. } = changes;
+        let mode = mode.map(|mode| mode.bits().into());
         respond!(self, reply, self.set_attributes(ino.0, mode, uid, gid, size, atime, mtime), |r: ReplyAttr, s| {
             r.attr(&CACHE_TTL, &attr(ino.0, &s))
         })
@@ -175,9 +171,29 @@ impl Filesystem for Server {
         let work = || Ok(readlinkat(&self.0.node(ino.0)?.0, "")?);
         respond!(self, reply, work(), |r: ReplyData, target: std::ffi::OsString| r.data(target.as_bytes()))
     }
-    fn mknod(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, rdev: u32, reply: ReplyEntry) {
-        let kind = SFlag::from_bits_truncate(mode & SFlag::S_IFMT.bits());
-        let perm = Mode::from_bits_truncate(mode);
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        kind: FileType,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        rdev: u32,
+        _: Owner,
+        _: &[SecurityContext],
+        reply: ReplyEntry,
+    ) {
+        let kind = match kind {
+            FileType::NamedPipe => SFlag::S_IFIFO,
+            FileType::CharDevice => SFlag::S_IFCHR,
+            FileType::BlockDevice => SFlag::S_IFBLK,
+            FileType::Directory => SFlag::S_IFDIR,
+            FileType::RegularFile => SFlag::S_IFREG,
+            FileType::Symlink => SFlag::S_IFLNK,
+            FileType::Socket => SFlag::S_IFSOCK,
+        };
+        let perm = Mode::from_bits_truncate(mode.bits().into());
         respond!(
             self,
             reply,
@@ -185,11 +201,30 @@ impl Filesystem for Server {
             send_entry
         )
     }
-    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
-        let perm = Mode::from_bits_truncate(mode);
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        _: Owner,
+        _: &[SecurityContext],
+        reply: ReplyEntry,
+    ) {
+        let perm = Mode::from_bits_truncate(mode.bits().into());
         respond!(self, reply, self.make(req, parent, name, |dir| mkdirat(dir, name, perm)), send_entry)
     }
-    fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        _: Owner,
+        _: &[SecurityContext],
+        reply: ReplyEntry,
+    ) {
         respond!(self, reply, self.make(req, parent, name, |dir| symlinkat(target, dir, name)), send_entry)
     }
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -215,6 +250,7 @@ impl Filesystem for Server {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let work = || {
@@ -227,12 +263,25 @@ impl Filesystem for Server {
         };
         respond!(self, reply, work(), send_ok)
     }
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         let write = flags.0 & OFlag::O_ACCMODE.bits() != OFlag::O_RDONLY.bits();
         let work = || self.0.open_file(ino.0, write).and_then(|f| self.add_handle(f, ino.0, flags.0));
         respond!(self, reply, work(), |r: ReplyOpen, fh| r.opened(FileHandle(fh), OPEN_FLAGS))
     }
-    fn create(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: fuser::Mode,
+        _: fuser::Mode,
+        flags: OpenFlags,
+        _: bool,
+        _: Owner,
+        _: &[SecurityContext],
+        reply: ReplyCreate,
+    ) {
+        let (mode, flags) = (mode.bits().into(), flags.0);
         respond!(self, reply, Server::create(self, req, parent, name, mode, flags), |r: ReplyCreate, (ino, s, fh)| {
             r.created(&CACHE_TTL, &attr(ino, &s), Generation(0), FileHandle(fh), OPEN_FLAGS)
         })
@@ -348,12 +397,12 @@ impl Filesystem for Server {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let work = || {
             let h = self.0.handle(fh.0)?;
-            let how = FallocateFlags::from_bits(mode).ok_or(Code::EOPNOTSUPP)?;
+            let how = FallocateFlags::from_bits(mode.bits()).ok_or(Code::EOPNOTSUPP)?;
             let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
             if (how - zeroing - FallocateFlags::FALLOC_FL_KEEP_SIZE).bits() != 0 {
                 // Collapsing or inserting a range cannot be undone.
@@ -365,16 +414,15 @@ impl Filesystem for Server {
         };
         respond!(self, reply, work(), send_ok)
     }
-    fn lseek(&self, _: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+    fn lseek(&self, _: &Request, _: INodeNo, fh: FileHandle, offset: u64, whence: fuser::Whence, reply: ReplyLseek) {
         let work = || {
             let h = self.0.handle(fh.0)?;
             let whence = match whence {
-                w if w == Whence::SeekData as i32 => Whence::SeekData,
-                w if w == Whence::SeekHole as i32 => Whence::SeekHole,
-                _ => return Err(Code::EINVAL.into()),
+                fuser::Whence::Data => Whence::SeekData,
+                fuser::Whence::Hole => Whence::SeekHole,
             };
             // Moving the descriptor's offset is harmless, because all reads and writes are positional.
-            Ok(lseek(&h.file, offset, whence)?)
+            Ok(lseek(&h.file, off_t(offset)?, whence)?.cast_unsigned())
         };
         respond!(self, reply, work(), |r: ReplyLseek, at| r.offset(at))
     }

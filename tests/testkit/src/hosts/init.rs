@@ -55,7 +55,11 @@ pub struct HostArguments {
 
 impl From<HostArguments> for HostIdentity {
     fn from(HostArguments { name, boot_id, binds }: HostArguments) -> HostIdentity {
-        HostIdentity { name, boot_id, binds: binds.chunks_exact(2).map(|b| (b[0].clone(), b[1].clone())).collect() }
+        HostIdentity {
+            name,
+            boot_id,
+            binds: binds.as_chunks::<2>().0.iter().map(|b| (b[0].clone(), b[1].clone())).collect(),
+        }
     }
 }
 

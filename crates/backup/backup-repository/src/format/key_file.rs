@@ -66,7 +66,7 @@ impl KeyFile {
             return None;
         }
         let mut bytes = Zeroizing::new([0; 64]);
-        let parameters = scrypt::Params::new(n.ilog2() as u8, self.r, self.p, bytes.len()).ok()?;
+        let parameters = scrypt::Params::new(n.ilog2() as u8, self.r, self.p).ok()?;
         scrypt::scrypt(password.expose().as_bytes(), &self.salt, &parameters, &mut *bytes).ok()?;
         Some(Key::from_bytes(&bytes))
     }

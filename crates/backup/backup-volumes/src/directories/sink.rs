@@ -156,7 +156,7 @@ impl<'a> ClusterSink<'a> {
         }))?;
         remote.meta_all(complete.iter().map(|(handle, entry)| {
             let set = SetAttr {
-                mode: Some(entry.mode).filter(|_| entry.kind != EntryKind::Symlink),
+                mode: (entry.kind != EntryKind::Symlink).then_some(entry.mode),
                 uid: Some(entry.uid),
                 gid: Some(entry.gid),
                 atime: Some(SetTime::At(entry.atime)),

@@ -231,7 +231,7 @@ impl Ledger {
 
     /// Returns the content of the file. See `docs/internals/formats/ledger.md`.
     pub fn encode(&self) -> Vec<u8> {
-        let body = postcard::to_allocvec(&Vec::from_iter(self.entries(None))).expect("postcard can encode a ledger");
+        let body = postcard::to_vec(&Vec::from_iter(self.entries(None))).expect("postcard can encode a ledger");
         [&MAGIC[..], &LEDGER_VERSION.to_le_bytes(), &[0; 2], &checksum::crc32c(&body).to_le_bytes(), &body].concat()
     }
 
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn the_fact_of_a_restore_has_a_fixed_form() {
         let fork = Fork { as_of: 3, newest_old_chunk: ChunkId(4), first_new_chunk: ChunkId(5) };
-        assert_eq!(postcard::to_allocvec(&Fact::Restored(fork)).unwrap(), [7, 6, 4, 5]);
+        assert_eq!(postcard::to_vec(&Fact::Restored(fork)).unwrap(), [7, 6, 4, 5]);
     }
 
     #[test]

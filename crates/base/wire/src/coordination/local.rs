@@ -58,7 +58,7 @@ pub struct Lease {
 pub fn encode(message: &impl Serialize, buffer: &mut Vec<u8>) {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; 4]);
-    *buffer = postcard::to_extend(message, core::mem::take(buffer)).expect("postcard can encode every message");
+    postcard::to_extend(message, buffer).expect("postcard can encode every message");
     let len = u32::try_from(buffer.len() - start - 4).unwrap_or(u32::MAX);
     buffer[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }

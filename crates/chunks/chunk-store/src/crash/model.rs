@@ -73,7 +73,7 @@ pub(super) fn fill(stamp: u64, out: &mut [u8]) {
         fill(1, out);
         return out[stamp as usize..][..8].copy_from_slice(&stamp.to_le_bytes());
     }
-    for (i, w) in out.chunks_exact_mut(8).enumerate() {
+    for (i, w) in out.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let v = if stamp == 0 { 0 } else { stamp.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(i as u64) };
         w.copy_from_slice(&v.to_le_bytes());
     }

@@ -97,7 +97,7 @@ impl Page {
 
 /// Encodes a list of pages of a version area. An empty one is not stored.
 pub(crate) fn encode_list(pages: &[Page]) -> Vec<u8> {
-    if pages.is_empty() { Vec::new() } else { postcard::to_allocvec(pages).expect("postcard can serialize every page") }
+    if pages.is_empty() { Vec::new() } else { postcard::to_vec(pages).expect("postcard can serialize every page") }
 }
 
 /// Decodes the item `part`. Returns `None` if it is malformed.

@@ -59,11 +59,12 @@ pub(crate) struct Ext {
 
 /// Appends the shared-writer operations recorded in `state`, if any, to `bytes`. Versions that predate these operations
 /// reject a state that has them, but most replicas never have any.
-pub(crate) fn with_ops(bytes: Vec<u8>, state: &ReplicaState) -> Vec<u8> {
+pub(crate) fn with_ops(mut bytes: Vec<u8>, state: &ReplicaState) -> Vec<u8> {
     if state.ops.is_empty() {
         return bytes;
     }
-    postcard::to_extend(state.ops.list(), bytes).expect("postcard can serialize every operation")
+    postcard::to_extend(state.ops.list(), &mut bytes).expect("postcard can serialize every operation");
+    bytes
 }
 
 /// Decodes the operation list that follows a state. Returns `None` if it is malformed or empty, since an empty list is
@@ -82,14 +83,15 @@ pub(crate) fn take_ops(rest: &[u8]) -> Option<Ops> {
 
 /// Appends the ended sessions, the witnessed sessions and the write intents of `server` to `bytes`, up to the last section that it
 /// has. They exist from feature levels 3, 7 and 16.
-pub(crate) fn with_sections(bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
+pub(crate) fn with_sections(mut bytes: Vec<u8>, server: &ServerState) -> Vec<u8> {
     let encoded = match (&server.intents, server.witnessed.is_empty(), server.ended.below.is_some()) {
-        (None, true, false) => Ok(bytes),
-        (None, true, true) => postcard::to_extend(&server.ended, bytes),
-        (None, false, _) => postcard::to_extend(&(&server.ended, &server.witnessed), bytes),
-        (Some(intents), ..) => postcard::to_extend(&(&server.ended, &server.witnessed, intents), bytes),
+        (None, true, false) => Ok(()),
+        (None, true, true) => postcard::to_extend(&server.ended, &mut bytes),
+        (None, false, _) => postcard::to_extend(&(&server.ended, &server.witnessed), &mut bytes),
+        (Some(intents), ..) => postcard::to_extend(&(&server.ended, &server.witnessed, intents), &mut bytes),
     };
-    encoded.expect("postcard can serialize every section")
+    encoded.expect("postcard can serialize every section");
+    bytes
 }
 
 /// Decodes what [`with_sections`] appended into `server`. Returns `None` if it is malformed or would not have been stored.
@@ -173,11 +175,12 @@ impl Ext {
     }
     /// Encodes the extension.
     pub fn encode(&self) -> Vec<u8> {
-        let bytes = match self.indirect.is_empty() {
-            true => postcard::to_allocvec(self),
-            false => postcard::to_extend(&(self, &self.indirect), Vec::with_capacity(128)),
+        let mut bytes = Vec::with_capacity(128);
+        let encoded = match self.indirect.is_empty() {
+            true => postcard::to_extend(self, &mut bytes),
+            false => postcard::to_extend(&(self, &self.indirect), &mut bytes),
         };
-        let bytes = bytes.expect("postcard can serialize every extension into a growable vector");
+        encoded.expect("postcard can serialize every extension into a growable vector");
         let bytes = self.state.iter().fold(bytes, with_ops);
         self.server.iter().fold(bytes, with_sections)
     }

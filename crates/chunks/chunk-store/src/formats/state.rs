@@ -25,7 +25,7 @@ const ALWAYS_ENCODES: &str = "postcard can serialize every state";
 pub(crate) fn encode_server_state(server: &ServerState, lineage: &Lineage) -> Vec<Vec<u8>> {
     // The first release ignores trailing bytes after the server state, so appending the lineage is compatible.
     let is_alone = lineage.is_empty() && with_sections(Vec::new(), server).is_empty();
-    let bytes = if is_alone { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
+    let bytes = if is_alone { postcard::to_vec(server) } else { postcard::to_vec(&(server, lineage)) };
     leaf::fragments(&with_sections(bytes.expect(ALWAYS_ENCODES), server))
 }
 
@@ -41,9 +41,9 @@ pub(crate) fn decode_server_state(bytes: &[u8]) -> Option<(ServerState, Lineage)
 /// Encodes a replica's state as fragments.
 pub(crate) fn encode_state(mut item: StateItem) -> Vec<Vec<u8>> {
     item.parts.extend((!item.pages.is_empty()).then_some(HAS_PAGES));
-    let mut bytes = postcard::to_allocvec(&item).expect(ALWAYS_ENCODES);
+    let mut bytes = postcard::to_vec(&item).expect(ALWAYS_ENCODES);
     if !item.pages.is_empty() {
-        bytes = postcard::to_extend(&item.pages, bytes).expect(ALWAYS_ENCODES);
+        postcard::to_extend(&item.pages, &mut bytes).expect(ALWAYS_ENCODES);
     }
     leaf::fragments(&with_ops(bytes, &item.state))
 }

@@ -94,7 +94,9 @@ impl IndexBlock {
         let (head, rest) = block.split_at_mut(size_of::<Header>());
         let (count, earlier_max) = (((first + entries.len()) as u32).into(), self.earlier_max.into());
         head.copy_from_slice(Header { magic: MAGIC.into(), count, earlier_max, reserved: 0.into() }.as_bytes());
-        for (bytes, (version, place)) in rest.chunks_exact_mut(size_of::<RawEntry>()).skip(first).zip(entries) {
+        for (bytes, (version, place)) in
+            rest.as_chunks_mut::<{ size_of::<RawEntry>() }>().0.iter_mut().skip(first).zip(entries)
+        {
             let place = match *place {
                 Place::Zeros => ZEROS,
                 Place::Lost => LOST,

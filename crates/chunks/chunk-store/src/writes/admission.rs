@@ -177,9 +177,9 @@ pub(crate) fn may_change_cold(checkpoints: &Checkpoints, pages: &Pages) -> bool 
 }
 
 fn replica_state_size(state: &ReplicaState) -> usize {
-    postcard::to_allocvec(state).map_or(usize::MAX, |bytes| with_ops(bytes, state).len())
+    postcard::to_vec(state).map_or(usize::MAX, |bytes| with_ops(bytes, state).len())
 }
 
 fn server_state_size(server: &ServerState) -> usize {
-    postcard::to_allocvec(server).map_or(usize::MAX, |bytes| with_sections(bytes, server).len())
+    postcard::to_vec(server).map_or(usize::MAX, |bytes| with_sections(bytes, server).len())
 }

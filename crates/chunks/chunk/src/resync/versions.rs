@@ -120,7 +120,7 @@ impl VersionFetch {
                 } else if self.mismatches.is_multiple_of(ATTEMPTS_PER_SOURCE) {
                     return self.gives_up_at = now;
                 }
-                self.data = Some(data).filter(|_| self.mismatches == 0);
+                self.data = (self.mismatches == 0).then_some(data);
             }
             VersionMsg::Refused { id, .. } if self.request == Some(id) => return self.gives_up_at = now,
             _ => return,

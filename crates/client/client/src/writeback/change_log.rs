@@ -80,8 +80,7 @@ impl ChangeLog {
     }
     pub fn push<'a>(&mut self, record: impl FnOnce() -> Record<'a>) {
         if self.is_enabled() {
-            let unsaved = std::mem::take(&mut self.unsaved);
-            self.unsaved = postcard::to_extend(&record(), unsaved).expect("records are serializable with postcard");
+            postcard::to_extend(&record(), &mut self.unsaved).expect("records are serializable with postcard");
         }
     }
     pub fn touch(&mut self, ino: InodeId) {

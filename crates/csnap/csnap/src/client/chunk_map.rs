@@ -46,7 +46,7 @@ impl ChunkMap {
         if self.0.len() >= REGIONS_MAX {
             self.0.clear();
         }
-        for (number, words) in (first / REGION_WORDS..).zip(words.chunks_exact(REGION_WORDS as usize)) {
+        for (number, words) in (first / REGION_WORDS..).zip(words.as_chunks::<{ REGION_WORDS as usize }>().0.iter()) {
             let region = self.0.entry(number).or_default();
             region.words.iter_mut().zip(words).for_each(|(old, new)| *old |= new);
             region.is_loaded |= is_current;

@@ -29,7 +29,7 @@ pub(crate) fn unmap(cx: &mut Context<'_>) -> Outcome {
     }
     let (medium, fua) = (cx.medium()?, cx.is_durable(false));
     let (mut requests, mut total) = (Vec::new(), 0);
-    for (index, descriptor) in descriptors.chunks_exact(16).take(count).enumerate() {
+    for (index, descriptor) in descriptors.as_chunks::<16>().0.iter().take(count).enumerate() {
         let blocks = big_endian(&descriptor[8..12]);
         let range = medium.range(big_endian(&descriptor[..8]), blocks)?;
         total += blocks;

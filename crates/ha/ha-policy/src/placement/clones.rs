@@ -143,7 +143,7 @@ impl<'d, 'b, 'a> Distributor<'d, 'b, 'a> {
         let closed = self.board.table(self.clone).zip(&Table::default(), |weight, _| match weight {
             Some(weight) if weight.is_allowed() => None,
             Some(weight) if self.board.cluster.options.is_native() => {
-                Some(weight).filter(|_| only.is_none() || weight == Weight::BANNED)
+                (only.is_none() || weight == Weight::BANNED).then_some(weight)
             }
             weight => weight.or(Some(Weight::BANNED)),
         });

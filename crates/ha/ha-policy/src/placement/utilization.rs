@@ -106,7 +106,7 @@ fn companions(board: &Board, id: ResourceId) -> BTreeSet<ResourceId> {
         // What depends on a clone needs only one of its instances, so it does not count for each.
         let partners = mandatory.flat_map(|tie| {
             let skips_dependent = tree[tie.primary].is_clone() && !tree[tie.dependent].is_clone();
-            [Some(tie.primary), Some(tie.dependent).filter(|_| !skips_dependent)].into_iter().flatten()
+            [Some(tie.primary), (!skips_dependent).then_some(tie.dependent)].into_iter().flatten()
         });
         let members = tree[resource].children.iter().copied().filter(|_| tree[resource].is_group());
         let is_foreign = |&other: &ResourceId| other != tree[id].top || !tree[other].is_clone();

@@ -19,6 +19,7 @@ pub struct Service<P> {
 
 impl<P: Send + Sync + 'static> Service<P> {
     /// The call runs to its end even if the client cancels it. Requests can hold secrets, so they are not logged.
+    #[allow(clippy::result_large_err)] // the generated services decide the type
     async fn call<Q: Send + 'static, R: Send + 'static>(
         &self,
         method: &'static str,

@@ -124,7 +124,7 @@ impl Challenge {
         let algorithm = algorithm
             .ok_or_else(|| AuthenticationFailed.because("the initiator offers none of MD5, SHA-1 and SHA-256"))?;
         let mut value = vec![0; 1 + algorithm.size()];
-        getrandom::getrandom(&mut value).map_err(|e| TargetError.because(format!("cannot get random bytes: {e}")))?;
+        getrandom::fill(&mut value).map_err(|e| TargetError.because(format!("cannot get random bytes: {e}")))?;
         let identifier = value.remove(0);
         text.reply("CHAP_A", algorithm as u8);
         text.reply("CHAP_I", identifier);

@@ -173,7 +173,7 @@ fn a_commit_index_beyond_the_log_stops_the_member() {
 fn membership_changes_use_our_encoding_in_the_log_and_on_the_wire() {
     let (disk, mut core) = member(&[1, 2, 3]);
     let change = RaftConfChange { transition: 0, changes: vec![(2, 4)], context: vec![8] };
-    let data = postcard::to_allocvec(&change).unwrap();
+    let data = postcard::to_vec(&change).unwrap();
     let e = |index, kind, data| RaftEntry { kind, term: 2, index, data, context: Vec::new() };
     let append = RaftMessage {
         kind: 3,

@@ -62,7 +62,7 @@ impl EncodingHandler<'_> {
         let seed = self.log.seed(ChunkId(place.ino.0.rotate_left(32) ^ u64::from(place.index)));
         let choose = |bytes| match candidate.goal {
             Goal::Stripe(scheme) => {
-                let holders = Some(&holders[..]).filter(|_| !content.grows_with(scheme));
+                let holders = (!content.grows_with(scheme)).then_some(&holders[..]);
                 self.choose_shard_servers(layout, scheme, bytes, holders, seed)
             }
             Goal::Replicas | Goal::Salvage => self.choose_replica_servers(candidate, layout, bytes, seed),

@@ -84,7 +84,7 @@ impl EncodingHandler<'_> {
         let (cx, placing, seed) = (self.cx, self.servers.placing(self.cx), self.log.seed(stripe));
         let all = Vec::from_iter(record.servers());
         let (from, to) = match placing.relocate(targets.rule, &all, seed) {
-            Some(better) => Some(better).filter(|_| !cx.is_paused(Job::Relocate))?,
+            Some(better) => (!cx.is_paused(Job::Relocate)).then_some(better)?,
             None => {
                 let to = placing.rebalance_shards(targets.rule, &all, shard_bytes(record), seed);
                 let to = to.filter(|_| !cx.is_paused(Job::Balance))?;

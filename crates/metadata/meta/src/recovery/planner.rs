@@ -487,12 +487,12 @@ impl Planner<'_> {
         let rule = self.cx.rule_of(chunk);
         if let Some((_, to)) = placing.relocate(rule, &members, self.log.seed(chunk)) {
             coverage_point!("recovery.apart");
-            return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
+            return (!self.cx.is_paused(Job::Relocate)).then_some(to);
         }
         if let Some((_, to)) =
             placing.localize(rule, &members, self.cx.settled_home_of(record.ino), self.log.seed(chunk))
         {
-            return Some(to).filter(|_| !self.cx.is_paused(Job::Relocate));
+            return (!self.cx.is_paused(Job::Relocate)).then_some(to);
         }
         let to = placing.rebalance(chunk, rule, &members, self.cx.home_of(record.ino), self.log.seed(chunk));
         let to = to.filter(|_| self.may_balance())?;

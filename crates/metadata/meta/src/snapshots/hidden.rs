@@ -134,9 +134,7 @@ impl HiddenContent {
     pub fn on_reply(&mut self, reply: VersionMsg) -> Option<()> {
         let (id, blocks) = match reply {
             VersionMsg::Runs { id, runs, .. } => (id, Some(BlockSet::from_iter(runs))),
-            VersionMsg::Data(data) => {
-                (data.id, Some(BlockSet::from_bitmap(&data.payload)).filter(|_| is_intact(&data)))
-            }
+            VersionMsg::Data(data) => (data.id, is_intact(&data).then(|| BlockSet::from_bitmap(&data.payload))),
             VersionMsg::Refused { id, .. } | VersionMsg::Deleted { id, .. } => (id, None),
             _ => return None,
         };

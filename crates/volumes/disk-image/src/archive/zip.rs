@@ -15,7 +15,9 @@ pub(crate) fn read_zip(file: Watched<'_>, members: &mut Members<'_, '_>) -> Resu
     for index in 0..archive.len() {
         let entry = archive.by_index(index).map_err(convert)?;
         if entry.is_file() {
-            members.add(&PathBuf::from(entry.name()), entry.size(), &mut Decoded(KIND, entry))?;
+            // A name that is not what its archive declares is still good enough to choose a member by.
+            let name = entry.name().unwrap_or_else(|_| String::from_utf8_lossy(entry.name_raw())).into_owned();
+            members.add(&PathBuf::from(name), entry.size(), &mut Decoded(KIND, entry))?;
         }
     }
     Ok(())

@@ -242,7 +242,7 @@ mod tests {
             verify_only: true,
             seed: 1,
         };
-        run_worker(parse_args(&args.arguments()).unwrap()).unwrap();
+        assert_eq!(run_worker(parse_args(&args.arguments()).unwrap()).unwrap(), ExitCode::SUCCESS);
         let ops = parse(1, &std::fs::read_to_string(args.log()).unwrap()).unwrap();
         assert_eq!(ops.len(), usize::from(FILES * (BLOCKS + 1)));
         let empty = Outcome::Saw(Content::Whole(super::super::stamp::UNWRITTEN));

@@ -62,7 +62,7 @@ impl WriterArgs {
 pub fn content(round: u64, file: u8, block: u16, version: u64) -> Bytes {
     let mut b = ::host::buffer::AlignedBuf::zeroed(BLOCK);
     let rng = Rng::from_parts(&[round, u64::from(file), u64::from(block), version]);
-    for word in b.chunks_exact_mut(8) {
+    for word in b.as_chunks_mut::<8>().0 {
         word.copy_from_slice(&rng.next().to_le_bytes());
     }
     b[..8].copy_from_slice(&version.to_le_bytes());

@@ -100,7 +100,7 @@ fn run_writes(link: &mut LibraryClient, shared: &Timestamps) -> Result<()> {
     let ino: InodeId = link.create("probe", TIMEOUT)?;
     let rng = Rng::seeded(7);
     let mut block = ::host::buffer::AlignedBuf::zeroed(BLOCK);
-    for word in block.chunks_exact_mut(8) {
+    for word in block.as_chunks_mut::<8>().0 {
         word.copy_from_slice(&rng.next().to_le_bytes());
     }
     let data: Bytes = block.freeze();

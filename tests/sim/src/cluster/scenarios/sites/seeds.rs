@@ -150,7 +150,8 @@ impl Run {
     /// The next fault may strike while the leadership moves.
     fn change_preference(&mut self) -> Result<(), String> {
         let sites = self.sites.c.clients.len();
-        self.preferred = Some(self.rng.below(sites as u64) as usize).filter(|_| self.rng.below(8) > 0);
+        let site = self.rng.below(sites as u64) as usize;
+        self.preferred = (self.rng.below(8) > 0).then_some(site);
         self.sites.c.driver.world.note(|| format!("PREFERRED: {:?}", self.preferred));
         self.sites.prefer(self.preferred)
     }
