@@ -93,6 +93,10 @@ impl Observer for Terminal {
     }
 
     fn enable_cancellation(&self) -> Result<()> {
+        // A new flag would forget a signal that has arrived.
+        if lock(&self.stop).is_some() {
+            return Ok(());
+        }
         *lock(&self.termination) = Some(TerminationFlag::install().context("failed to install signal handlers")?);
         *lock(&self.stop) = Some(SignalFlag::install().context("failed to install signal handlers")?);
         Ok(())

@@ -42,7 +42,8 @@ enum Decision {
 }
 use Decision::{Exempt, Guarded};
 
-const DECISIONS: [(&str, Decision); 23] = [
+const DECISIONS: [(&str, Decision); 24] = [
+    ("mirrors/mirror-service/src/properties.rs", Exempt("it changes only the durability")),
     ("hosts/diagnostics/src/benchmark.rs", Exempt("it measures what a guest would get")),
     ("hosts/host-setup/src/dev/readiness.rs", Exempt("it writes one small file")),
     (

@@ -26,7 +26,7 @@ fn run(bytes: &[u8]) -> Result<(), String> {
     let Some(frame) = Frame::decode(bytes) else { return Ok(()) };
     if let Frame::Request { request: Request::Open(offer), .. } = &frame
         && let Ok(copy) = offer.new_copy("peer", &["vm*".into()], 0, 0)
-        && copy.volumes.iter().any(|name| !name.starts_with("vm") || name.contains(['/', '@']))
+        && copy.volumes.iter().any(|name| !name.starts_with("vm") || name.contains(['/', '@', ' ']))
     {
         return Err(format!("accepted {offer:?}"));
     }

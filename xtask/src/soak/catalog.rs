@@ -136,6 +136,7 @@ pub const SOAKS: &[Soak] = &[
     ignored("backup-restic", "backup-repository", "backups", "restic::matrix::")
         .short("restic::matrix::with_a_recent_restic")
         .installs(Tools::S3Servers),
+    ignored("disaster-drills", "e2e", "volumes", "disaster_drills::").installs(Tools::S3Servers),
     ignored("directory-backups", "e2e", "volumes", "directory_backups::").light(),
     ignored("mirror-link", "e2e", "volumes", "mirror_link::").short("PSTORAGE_CUTS=2 mirror_link::").light().measures(),
     // Platforms.

@@ -5,6 +5,7 @@ mod parents;
 mod provisioning;
 mod schedule_changes;
 pub(crate) mod schedules;
+mod several;
 
 use crate::layout::{Change, FailureDomain, Layout};
 use crate::volumes::{AccessMode, Settings, VolumeFile};
@@ -13,6 +14,7 @@ use backup_volumes::{Origin, Resumption, VolumeSource};
 use csnap_engine::ENGINES;
 use session::ensure_as;
 use session::link::Link;
+use volume_admin::properties::{Operation, carry_layout};
 
 pub use backup_schedule::{Attempt, Cause, Definition, Failure, Health, Progress, ReadBack, Runs, Schedule, Totals};
 pub use backup_scheduler::store::Listing as ScheduleListing;
@@ -23,11 +25,12 @@ pub use backup_volumes::{
     UnlockReport, VerifyReport, VolumeBackup, VolumeSettings, cluster_id_of, cluster_of, contains, is_damaged,
     names_in, newest_by_source, schedule_of, short_id, source_id,
 };
-pub use backup_volumes::{Exclusions, Losses, OnDamage, PrunedSpace, RestoreOptions, Skipped, is_incomplete};
+pub use backup_volumes::{Exclusions, Losses, OnDamage, PrunedSpace, RestoreOptions, Skipped, Wanted, is_incomplete};
 pub use parents::RestoredChild;
 pub use provisioning::Defaults;
 pub use schedule_changes::{ScheduleChange, ScheduleOptions};
 pub use schedules::ScheduleName;
+pub use several::{JOBS_DEFAULT, JOBS_MAX, PlannedRestore, Presence, RestorePlan};
 pub use types::retention::Retention;
 
 /// What to do if no host runs a schedule.
@@ -181,6 +184,24 @@ fn attributes(layout: &Layout) -> Vec<String> {
     all.to_string().split(' ').map(String::from).collect()
 }
 
+/// Returns the layout of a restored volume, and the saved replicas if the cluster has too few servers for them.
+fn restored_layout(
+    link: &mut Link,
+    default: Layout,
+    saved: &[String],
+    given: &Settings,
+) -> anyhow::Result<(Layout, Option<(u8, u8)>)> {
+    let mut wanted = carry_layout(Operation::Restore, Change::parse(saved)?.of(default), default);
+    let servers = link.status()?.cs.len();
+    // The restore could not even write with those.
+    let lacks_servers = given.layout.replicas.is_none() && servers < wanted.norm.into() && wanted.norm > default.norm;
+    let lacking = lacks_servers.then_some((wanted.norm, wanted.min));
+    if lacks_servers {
+        (wanted.norm, wanted.min) = (default.norm, default.min);
+    }
+    Ok((given.layout.of(wanted), lacking))
+}
+
 fn configure(
     link: &mut Link,
     file: &VolumeFile,
@@ -188,19 +209,14 @@ fn configure(
     given: &Settings,
     observer: &dyn Observer,
 ) -> anyhow::Result<()> {
-    let mut wanted = Change::parse(&saved.attributes)?.of(file.layout);
-    let servers = link.status()?.cs.len();
-    // The restore could not even write with those.
-    if given.layout.replicas.is_none() && servers < wanted.norm.into() && wanted.norm > file.layout.norm {
-        let (old, new) = ((wanted.norm, wanted.min), (file.layout.norm, file.layout.min));
+    let (wanted, lacking) = restored_layout(link, file.layout, &saved.attributes, given)?;
+    if let Some((norm, min)) = lacking {
         observer.warn(&format!(
-            "this cluster has too few chunk servers for replicas={}:{}, so volume `{}` gets replicas={}:{}",
-            old.0, old.1, file.name, new.0, new.1
+            "this cluster has too few chunk servers for replicas={norm}:{min}, so volume `{}` gets replicas={}:{}",
+            file.name, wanted.norm, wanted.min
         ));
-        (wanted.norm, wanted.min) = new;
     }
     // The encoding comes last, because it must suit the other attributes.
-    let wanted = given.layout.of(wanted);
     let layout = Change::between(&file.layout, &wanted.with_encoding(None));
     let access = given.access.or(AccessMode::from_name(&saved.access));
     let (iops, bandwidth) = (given.iops.or(saved.iops), given.bandwidth.or(saved.bandwidth));

@@ -22,6 +22,7 @@
 pub mod access;
 pub mod backups;
 pub mod config;
+pub mod definitions;
 pub mod disks;
 pub mod dissolution;
 pub mod encoding;

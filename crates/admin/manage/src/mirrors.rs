@@ -72,6 +72,12 @@ impl Mirrors<'_> {
         Ok(self.local().set(name, change)?)
     }
 
+    /// Adds and removes volumes. The others stay protected while the added ones are sent in the background. The copy of a removed
+    /// volume becomes an ordinary volume of the peer.
+    pub fn change_volumes(&self, name: &str, added: &[String], removed: &[String]) -> Result<Outcome> {
+        Ok(self.local().change_volumes(name, added, removed)?)
+    }
+
     /// Returns once the copy has everything that was written before the call. This process sends the data.
     pub fn sync(&self, name: &str) -> Result<Outcome> {
         Ok(self.local().sync(name)?)

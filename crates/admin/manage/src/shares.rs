@@ -69,7 +69,7 @@ fn has_group(ha: &Store, name: &str) -> bool {
     ha.view.configuration.resources.iter().any(|group| group.id() == name && group.primitives().iter().any(is_server))
 }
 
-fn check_directory(link: &mut Link, path: &str) -> anyhow::Result<()> {
+pub(crate) fn check_directory(link: &mut Link, path: &str) -> anyhow::Result<()> {
     match transfer::path::find(link, path)?.map(|(attr, _)| attr) {
         None => bail_as!(NotFound, "`{path}` does not exist; create it with `pstorage fs mkdir`"),
         Some(attr) if attr.kind != FileKind::Dir => {

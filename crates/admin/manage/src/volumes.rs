@@ -257,7 +257,10 @@ impl Volumes<'_> {
     /// changes, only once the copy is complete. Each file from an archive stays open until then.
     pub fn import(&self, name: &str, path: &Path, options: &ImportOptions, settings: &Settings) -> Result<Imported> {
         let observer = self.0.observer();
-        let configure = |link: &mut Link, file: &VolumeFile| settings.apply_to_empty(link, file, observer);
+        let configure = |link: &mut Link, file: &VolumeFile| {
+            settings.apply_to_empty(link, file, observer)?;
+            mirror_service::prepare_replacement(link, file, observer)
+        };
         let imported = volume_admin::copy::import(ENGINES, &self.0.at, name, path, options, &configure, observer)?;
         // A file that replaces an exclusive volume becomes exclusive.
         if settings.access == Some(AccessMode::Shared) {

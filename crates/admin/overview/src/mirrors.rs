@@ -68,6 +68,9 @@ pub fn problem(status: &Status) -> Option<(WarningCode, String)> {
             let volume = status.faulty_volume.as_deref().unwrap_or_default();
             format!("its copy of volume `{volume}` is damaged or cannot be read; see `pstorage volume info {volume}`")
         }
+        None if status.health() == Health::Failing && status.defect().is_some() => {
+            format!("{}. Each transfer checks this again", status.defect().unwrap_or_default())
+        }
         None if !status.mirror.is_primary() => format!("run `pstorage mirror status` in the cluster of peer `{peer}`"),
         None if status.is_running => {
             "a transfer is running; if this lasts, raise its interval or its rate with `pstorage mirror set`".into()
@@ -128,6 +131,7 @@ pub fn table(listing: &Listing) -> Table {
         let sending = progress(status).map(|Progress { volume, done, total }| {
             format!("{volume}, {} of {}", units::bytes(*done), units::bytes(*total))
         });
+        let joining = mirror.names_of(&mirror.joining).into_iter().map(|name| format!("{name} (joining)"));
         vec![
             Cell::text(&status.name),
             Cell::text(role(status)),
@@ -136,7 +140,7 @@ pub fn table(listing: &Listing) -> Table {
             Cell::text(state(status)),
             Cell::number(status.lag().map_or("-".into(), duration), status.lag().unwrap_or(0) as f64),
             Cell::text(sending.unwrap_or("-".into())),
-            Cell::text(mirror.volumes.join(" ")),
+            Cell::text(mirror.names_of(&mirror.volumes).into_iter().chain(joining).collect::<Vec<_>>().join(" ")),
         ]
     };
     let columns = &["MIRROR", "ROLE", "PEER", "EVERY", "STATE", "LAG", "SENDING", "VOLUMES"];
@@ -148,7 +152,7 @@ pub fn mirror_json(status: &Status) -> Value {
     let last = (mirror.is_primary() && *started > 0)
         .then(|| json!({ "host": host, "started": time(*started), "ended": ended.map(time), "sent": sent }));
     json!({
-        "name": name, "role": role(status), "peer": mirror.peer, "volumes": mirror.volumes,
+        "name": name, "role": role(status), "peer": mirror.peer, "volumes": mirror.names_of(&mirror.volumes),
         "every": interval_text(mirror.settings.interval), "rate": mirror.settings.rate, "paused": mirror.is_paused,
         "state": state(status), "running": status.is_running, "progress": progress(status), "last_transfer": last,
         "last_complete": mirror.complete.map(|point| time(point.time)), "lag": status.lag(),

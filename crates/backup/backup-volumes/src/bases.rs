@@ -16,7 +16,7 @@ use session::leader::Leader;
 use session::link::{Link, with_link};
 use session::observer::Observer;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use types::InodeId;
 use types::snapshots::Snapshot;
@@ -26,6 +26,7 @@ use volume_admin::snapshots::mirrored;
 use volume_admin::snapshots::names::BACKUP_PREFIX;
 use volume_admin::volumes::{self, VolumeFile, backups};
 use volume_admin::{Engines, snapshots};
+use volume_stack::Volume;
 
 pub(crate) const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -57,6 +58,9 @@ pub(crate) fn delete_all(at: &ClusterSpec, repository: Id, observer: &dyn Observ
         observer.warn(&format!("the volumes keep their snapshots named {}*: {e:#}", prefix_of(repository)));
     }
 }
+
+/// The recovery points that a backup reads instead of new snapshots, by volume. The mirror deletes none while it is open.
+pub(crate) type Points = BTreeMap<String, (Snapshot, Volume)>;
 
 /// The snapshots of one backup.
 pub(crate) struct Bases<'a> {
@@ -90,11 +94,11 @@ impl<'a> Bases<'a> {
 
     /// Waits for other backups of the volumes to this repository, and takes the snapshots. `earlier` is brought up to date if it
     /// lacks the backup of a snapshot.
-    pub fn take(&self, earlier: &mut Cow<[Backup]>, gives_way: GivesWay) -> Result<Claims> {
+    pub fn take(&self, earlier: &mut Cow<[Backup]>, gives_way: GivesWay) -> Result<(Claims, Points)> {
         let mut has_waited = false;
         loop {
-            if let Some(claims) = with_link(self.at, |link| self.try_take(link, earlier, gives_way))? {
-                return Ok(claims);
+            if let Some(taken) = with_link(self.at, |link| self.try_take(link, earlier, gives_way))? {
+                return Ok(taken);
             } else if !std::mem::replace(&mut has_waited, true) {
                 self.observer.status(&format!("Waiting for another backup of `{}` to end.", self.names.join("`, `")));
             }
@@ -103,7 +107,12 @@ impl<'a> Bases<'a> {
         }
     }
 
-    fn try_take(&self, link: &mut Link, earlier: &mut Cow<[Backup]>, gives_way: GivesWay) -> Result<Option<Claims>> {
+    fn try_take(
+        &self,
+        link: &mut Link,
+        earlier: &mut Cow<[Backup]>,
+        gives_way: GivesWay,
+    ) -> Result<Option<(Claims, Points)>> {
         let mut files = Vec::new();
         // All commands lock volumes in the order of their names.
         for name in BTreeSet::from_iter(self.names) {
@@ -115,13 +124,21 @@ impl<'a> Bases<'a> {
             );
             files.push(file);
         }
-        mirrored::check_one_instant(self.engines, link, &files)?;
         let inodes = files.iter().map(|file| file.ino).collect();
         let Some(claims) = Claims::take(self.at, inodes, self.repository(), gives_way)? else { return Ok(None) };
         files.iter().try_for_each(|file| self.delete_leftovers(link, file, earlier))?;
-        let wanted = Vec::from_iter(self.names.iter().map(|name| format!("{name}@{}", self.name)));
-        snapshots::take(self.engines, link, &Vec::from_iter(wanted.iter().map(String::as_str)), Some(Engine::Native))?;
-        Ok(Some(claims))
+        let mut points = Points::new();
+        for (file, point) in mirrored::points_to_read(self.engines, link, &files)? {
+            let reader = History::of(self.engines, link, &file)?.open(self.at, &point)?;
+            points.insert(file.name, (point, reader));
+        }
+        let others = self.names.iter().filter(|name| !points.contains_key(**name));
+        let wanted = Vec::from_iter(others.map(|name| format!("{name}@{}", self.name)));
+        if !wanted.is_empty() {
+            let wanted = Vec::from_iter(wanted.iter().map(String::as_str));
+            snapshots::take(self.engines, link, &wanted, Some(Engine::Native))?;
+        }
+        Ok(Some((claims, points)))
     }
 
     /// Deletes the snapshots of backups that were killed, so that a series of crashes cannot pile them up.

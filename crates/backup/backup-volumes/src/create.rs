@@ -1,6 +1,6 @@
 //! Backs up volumes from snapshots that are taken at one instant.
 
-use crate::bases::Bases;
+use crate::bases::{Bases, Points};
 use crate::catalog::{
     CLUSTER_ID_TAG, CLUSTER_TAG, SCHEDULE_TAG, damage_tag, identity_tag, recovery_tag, short_id, volume_tag,
 };
@@ -117,17 +117,19 @@ pub fn create(source: &VolumeSource, target: &Target, names: &[&str], origin: &O
     };
     let bases = Bases::new(source.engines, at, target, names, observer)?;
     let gives_way = GivesWay::choose(origin, observer, || with_link(at, |link| endangers_writes(link, names)))?;
-    let claims = bases.take(&mut earlier, gives_way)?;
+    let (claims, points) = bases.take(&mut earlier, gives_way)?;
     let taken = origin.now();
     let result = observer.enable_cancellation().and_then(|()| {
         let observer = &Yielding { observer, should_stop: &|| claims.should_stop() };
-        Job { source, target, names, snapshot: &bases.name, origin, claims: &claims, observer }.upload(&earlier)
+        Job { source, target, names, snapshot: &bases.name, points: &points, origin, claims: &claims, observer }
+            .upload(&earlier)
     });
     let result = result.map_err(|error| claims.reason_to_stop().unwrap_or(error));
     if result.is_ok() {
         record_success(at, names, taken);
     }
     // A command that waits for the claims has the change lock, which deleting the snapshots needs.
+    drop(points);
     drop(claims);
     bases.delete_unneeded(result.is_ok());
     let created = Created::new(result.with_context(|| format!("cannot back up to target `{}`", target.name))?, target);
@@ -186,6 +188,7 @@ struct Job<'a> {
     names: &'a [&'a str],
     /// The name of the new snapshots.
     snapshot: &'a str,
+    points: &'a Points,
     origin: &'a Origin<'a>,
     claims: &'a Claims,
     observer: &'a dyn Observer,
@@ -226,7 +229,8 @@ impl Job<'_> {
 
     fn describe(&self, link: &mut Link, name: &str) -> Result<Member> {
         let history = self.history(link, name)?;
-        let (file, snapshot) = (&history.file, history.get(self.snapshot)?);
+        let snapshot = self.points.get(name).map_or(self.snapshot, |(point, _)| &point.name);
+        let (file, snapshot) = (&history.file, history.get(snapshot)?);
         let (limits, key) = (volumes::limits(link, file)?, volumes::encryption::header(link, file.ino)?);
         if let Some(header) = &key {
             self.observer.note(&format!(

@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use backup_repository::{Backup, BackupRequest, Changes, Image, Sink, Source, create_image_file};
 use session::cluster::ClusterSpec;
 use session::link::with_link;
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// The name of the metadata among the images of a backup.
@@ -44,6 +44,21 @@ impl Target {
         create_image_file(path, image.size(), |file: &dyn Sink| image.restore(file, &monitor)).map_err(classify)?;
         Ok(backup)
     }
+
+    /// Passes the newest metadata to `read` as a temporary file.
+    pub fn read_metadata<T>(&self, read: impl FnOnce(&Path) -> Result<T>) -> Result<(Backup, T)> {
+        let directory = private_directory()?;
+        let path = directory.path().join("backup");
+        Ok((self.restore_metadata(None, &path)?, read(&path)?))
+    }
+}
+
+fn private_directory() -> Result<tempfile::TempDir> {
+    // The metadata can be too large for a `/tmp` in memory.
+    let parent = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).map_or("/var/tmp".into(), PathBuf::from);
+    let mut builder = tempfile::Builder::new();
+    let created = builder.prefix("pstorage-metadata-").permissions(Permissions::from_mode(0o700)).tempdir_in(&parent);
+    created.with_context(|| format!("cannot create a directory in `{}`; choose another with TMPDIR", parent.display()))
 }
 
 pub(crate) struct WholeFile {
@@ -54,11 +69,7 @@ pub(crate) struct WholeFile {
 impl WholeFile {
     /// The file has the cluster's secrets, so it loses its name at once.
     pub fn of(save: SaveMetadata) -> Result<WholeFile> {
-        // The metadata can be too large for a `/tmp` in memory.
-        let parent = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).map_or("/var/tmp".into(), PathBuf::from);
-        let directory = tempfile::TempDir::with_prefix_in("pstorage-metadata-", &parent).with_context(|| {
-            format!("cannot create a directory in `{}`; choose another with TMPDIR", parent.display())
-        })?;
+        let directory = private_directory()?;
         let path = directory.path().join("backup");
         save(&path)?;
         let file = File::open(path)?;

@@ -11,27 +11,29 @@ pub struct RestoreOptions {
     /// How long each download is repeated while the target is unavailable.
     pub patience: Duration,
     pub on_damage: OnDamage,
+    /// Other restores from the target run beside it, and the caller has reported the space that all of them need.
+    pub is_one_of_several: bool,
 }
 
 impl Default for RestoreOptions {
     fn default() -> RestoreOptions {
-        RestoreOptions { patience: Duration::from_secs(3600), on_damage: OnDamage::Fail }
+        RestoreOptions { patience: Duration::from_secs(3600), on_damage: OnDamage::Fail, is_one_of_several: false }
     }
 }
 
 /// Makes the downloads from a target patient until it is dropped. A guest that reads a served backup needs its error sooner.
-pub(crate) struct Patience<'a>(&'a Arc<dyn backup_target::Target>);
+pub(crate) struct Patience<'a>(Option<&'a Arc<dyn backup_target::Target>>);
 
 impl<'a> Patience<'a> {
     pub fn new(objects: &'a Arc<dyn backup_target::Target>, options: RestoreOptions) -> Patience<'a> {
         objects.set_read_patience(options.patience);
-        Patience(objects)
+        Patience((!options.is_one_of_several).then_some(objects))
     }
 }
 
 impl Drop for Patience<'_> {
     fn drop(&mut self) {
-        self.0.set_read_patience(Duration::ZERO);
+        self.0.inspect(|objects| objects.set_read_patience(Duration::ZERO));
     }
 }
 

@@ -15,9 +15,9 @@ use block::{Access, Reply, Request};
 use bytes::Bytes;
 use encryption::{Cipher, SECTOR};
 use session::cluster::ClusterSpec;
-use session::ensure_as;
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
+use session::{ensure_as, files};
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -33,6 +33,14 @@ use volume_admin::volumes::{self, VolumeFile, serial_number};
 use volume_stack::{Volume, keyring};
 use wire::volume::VolumeEvent;
 use wire::volume::backups::BackupEvent;
+
+/// On a restored volume, it has the id of the backup.
+const ORIGIN_XATTR: &str = wire::attributes::RESTORE.name;
+
+/// Returns the id of the backup from which the volume with this file was restored.
+pub fn restored_from(link: &mut Link, ino: types::InodeId) -> Result<Option<String>> {
+    Ok(files::xattr(link, ino, ORIGIN_XATTR)?.map(|id| String::from_utf8_lossy(&id).into()))
+}
 
 /// One volume of a backup. While it is open, the target cannot be pruned.
 pub struct VolumeBackup {
@@ -80,7 +88,19 @@ impl Target {
             !is_path(name),
             "`{name}` is a path, and not a volume; restore it into a cluster, or use restic to read it without one"
         );
-        let (backup, observer) = (self.select(name, id)?, &*self.observer);
+        self.open_volume_in(self.select(name, id)?, name)
+    }
+
+    /// Returns the settings of a volume in a backup, and the bytes that a restore writes.
+    pub fn measure_volume(&self, backup: &Backup, name: &str) -> Result<(VolumeSettings, u64)> {
+        self.observer.enable_cancellation()?;
+        let image = self.repository.open_image(backup.id, name, &self.monitor(&*self.observer)).map_err(classify)?;
+        Ok((VolumeSettings::decode(image.settings())?, data_in(&image)))
+    }
+
+    /// Like [`Self::open_volume`], for a backup that is already chosen.
+    pub fn open_volume_in(&self, backup: Backup, name: &str) -> Result<VolumeBackup> {
+        let observer = &*self.observer;
         // A signal must not leave the lock behind.
         observer.enable_cancellation()?;
         let image = self.repository.open_image(backup.id, name, &self.monitor(observer)).map_err(classify)?;
@@ -106,6 +126,10 @@ impl Target {
             options: self.restore_options,
         })
     }
+}
+
+fn data_in(image: &ImageReader) -> u64 {
+    image.data_ranges(0..image.size()).map(|range| range.end - range.start).sum()
 }
 
 impl VolumeBackup {
@@ -157,7 +181,10 @@ impl VolumeBackup {
                 serial_number::adopt(&mut link, file.ino, name, original, observer)?;
             }
             match &unfinished {
-                Some(unfinished) => unfinished.publish(&mut link, &file)?,
+                Some(unfinished) => {
+                    files::set_xattr(&mut link, file.ino, ORIGIN_XATTR, Some(self.backup.id.to_string().into()))?;
+                    unfinished.publish(&mut link, &file)?
+                }
                 None => volumes::publish(&mut link, &file)?,
             }
             Ok((link, losses))
@@ -198,10 +225,12 @@ impl VolumeBackup {
         configure(link, &new)?;
         let earlier = unfinished.map(|own| own.find_earlier(link, &new, observer)).transpose()?.flatten();
         let present = earlier.as_ref().and_then(|file| data_bytes(&link.at, file).ok()).unwrap_or(0);
-        let total: u64 = self.image.data_ranges(0..self.size()).map(|range| range.end - range.start).sum();
+        let total = data_in(&self.image);
         let (layout, bytes) = (volumes::by_inode(link, new.ino)?.layout, total.saturating_sub(present));
-        let action = format!("restoring volume `{name}`");
-        NewData { action, work: Work::Restore, accuracy: Accuracy::UpTo, layout, bytes }.confirm(link, observer)?;
+        if !self.options.is_one_of_several {
+            let action = format!("restoring volume `{name}`");
+            NewData { action, work: Work::Restore, accuracy: Accuracy::UpTo, layout, bytes }.confirm(link, observer)?;
+        }
         let mut reserve = Reserve::new(link, AtReserve::of_restore(observer));
         reserve.expect(layout, bytes);
         match (&earlier, unfinished) {
@@ -355,7 +384,8 @@ impl EarlierAttempt for Decrypting<'_> {
     /// It takes a sector of zeros for a hole. If the guest has written those zeros, their blob is merely downloaded again.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
         self.file.read_at(offset, buffer)?;
-        let sectors = (offset..).step_by(SECTOR as usize).zip(buffer.chunks_exact_mut(SECTOR as usize));
+        let sectors =
+            (offset..).step_by(SECTOR as usize).zip(buffer.as_chunks_mut::<{ SECTOR as usize }>().0.iter_mut());
         for (offset, sector) in sectors.filter(|(_, sector)| sector.iter().any(|byte| *byte != 0)) {
             self.cipher.encrypt(offset, sector);
         }

@@ -1,5 +1,7 @@
 //! Chooses the backup that a restore reads. A choice that is ambiguous is refused, and the error names the candidates.
 
+pub(crate) mod several;
+
 use crate::catalog::{
     SHORT_ID_LEN, cluster_id_of, cluster_of, contains, find_id, is_from, is_suspect, seconds, short_id,
 };
@@ -104,6 +106,7 @@ fn enumerate(all: Vec<String>) -> String {
 }
 
 /// A request for one volume or path.
+#[derive(Clone, Copy)]
 struct Choice<'a> {
     target: &'a str,
     /// Oldest first.
@@ -137,7 +140,11 @@ impl<'a> Choice<'a> {
     }
 
     fn check_unambiguous(&self, candidates: &[&Backup]) -> Result<()> {
-        let (name, what) = (self.name, describe(self.name));
+        self.check_unambiguous_as(candidates, &describe(self.name))
+    }
+
+    fn check_unambiguous_as(&self, candidates: &[&Backup], what: &str) -> Result<()> {
+        let list = format!("pstorage backup list {}", self.name);
         let newest_by_cluster = BTreeMap::from_iter(candidates.iter().map(|backup| (cluster_id_of(backup), *backup)));
         if newest_by_cluster.len() > 1 && self.id != Some(LATEST) {
             let clusters = enumerate(newest_by_cluster.values().map(|backup| self.describe_cluster(backup)).collect());
@@ -153,9 +160,10 @@ impl<'a> Choice<'a> {
                 InvalidInput,
                 seconds(newest.time) <= seconds(self.now) + CLOCK_TOLERANCE,
                 "backup {} of {what} is dated {:.0}, which is in the future, so it may not be the newest; check this host's clock, or \
-                 choose from `pstorage backup list {name}` with --backup",
+                 choose from `{}` with --backup",
                 short_id(newest.id),
-                newest.time
+                newest.time,
+                list.trim_end()
             );
         }
         Ok(())
@@ -255,7 +263,10 @@ fn advice_on_group(chosen: &Backup, name: &str) -> Option<String> {
     let others = Vec::from_iter(others.map(|other| format!("`{}`", other.escape_debug())));
     let id = short_id(chosen.id);
     (!others.is_empty()).then(|| {
-        format!("backup {id} also has {}; for the same instant, restore each with --backup {id}", enumerate(others))
+        format!(
+            "backup {id} also has {}; for the same instant, use --group, or restore each with --backup {id}",
+            enumerate(others)
+        )
     })
 }
 

@@ -204,6 +204,46 @@ pub fn remove(configuration: &mut Configuration, id: &str) -> Result<()> {
     Ok(())
 }
 
+/// Returns the top-level resources of `saved` of which no ID is in use.
+pub fn missing_resources(present: &Configuration, saved: &Configuration) -> Vec<String> {
+    let missing = saved.resources.iter().filter(|resource| resource.ids().all(|id| find(present, id).is_err()));
+    missing.map(|resource| resource.id().into()).collect()
+}
+
+/// Adds the [`missing_resources`], stopped, and the constraints among them. A constraint could stop a resource that is present, so
+/// none that names one is added. The options and defaults of `saved` apply only if there is no resource yet.
+pub fn add_stopped(draft: &mut Draft, saved: &Configuration) -> Result<()> {
+    fn merge<T>(own: &mut Vec<T>, others: Vec<T>, id: fn(&T) -> &str) {
+        let new = Vec::from_iter(others.into_iter().filter(|other| own.iter().all(|own| id(own) != id(other))));
+        own.extend(new);
+    }
+    let (missing, mut new) = (missing_resources(&draft.configuration, saved), saved.clone());
+    for present in saved.resources.iter().filter(|resource| missing.iter().all(|id| id != resource.id())) {
+        remove(&mut new, present.id())?;
+    }
+    let own = &mut draft.configuration;
+    if own.resources.is_empty() {
+        unset(&mut new.properties, "cluster-name");
+        own.properties = new.properties;
+        own.resource_defaults = new.resource_defaults;
+        own.operation_defaults = new.operation_defaults;
+        for node in &mut own.nodes {
+            *node = new.nodes.iter().find(|old| old.name == node.name).unwrap_or(node).clone();
+        }
+    } else {
+        new.locations.retain(|location| !matches!(location.subject, LocationSubject::Pattern { .. }));
+    }
+    own.resources.extend(new.resources);
+    merge(&mut own.templates, new.templates, |own| &own.id);
+    merge(&mut own.locations, new.locations, |own| &own.id);
+    merge(&mut own.colocations, new.colocations, |own| &own.id);
+    merge(&mut own.orders, new.orders, |own| &own.id);
+    merge(&mut own.fencing_levels, new.fencing_levels, |own| &own.id);
+    merge(&mut own.tags, new.tags, |own| &own.id);
+    merge(&mut own.alerts, new.alerts, |own| &own.id);
+    missing.iter().try_for_each(|id| set_role(draft, id, Role::Stopped))
+}
+
 /// Replaces the whole configuration, if `check` accepts the present one.
 pub fn replace(
     store: &mut Store,

@@ -17,6 +17,7 @@ pub mod files;
 pub mod power_loss;
 mod rebuild;
 mod restore;
+pub mod saved;
 
 pub use backup::{Backup, Verified, backup, verify};
 pub use rebuild::{Rebuilt, rebuild};

@@ -1,18 +1,19 @@
 //! The operations of an operator. Each takes the mirror from a running transfer, which resumes later.
 
 use crate::channel::{Channel, Unreachable};
+use crate::members::{self, Index, Tag};
 use crate::outgoing::save_attempt;
 use crate::site::ClusterSite;
-use crate::store::{self, Listing, MirrorRecord};
-use crate::{members, peers};
+use crate::store::{self, MirrorRecord};
+use crate::{copies, peers, sources};
 use anyhow::{Context, Result};
-use mirror::{Attempt, Found, Frame, Mirror, Point, Refusal, Role, Settings, Side, Status};
+use mirror::{Attempt, Found, Frame, Mirror, Point, Refusal, Role, Settings, Side, Status, member};
 use session::cluster::ClusterSpec;
 use session::error::ErrorKind;
 use session::leader::{Leader, require_server_key};
 use session::link::{CONNECT_TIMEOUT, Link};
 use session::observer::Observer;
-use session::records::Record;
+use session::records::{Record, require_level};
 use session::{bail_as, ensure_as};
 use volume_admin::Engines;
 use volume_admin::budget::Estimate;
@@ -20,8 +21,8 @@ use volume_admin::budget::guard::{Accuracy, Need, Work};
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{clones, mirrored};
 use volume_admin::volumes::inventory::data_bytes;
-use volume_admin::volumes::{self, VolumeFile, encryption};
-use wire::volume::mirrors::{MirrorEvent, snapshot_name};
+use volume_admin::volumes::{self, VolumeFile};
+use wire::volume::mirrors::{MEMBERSHIP_LEVEL, MirrorEvent, snapshot_name};
 
 /// The cluster that this process belongs to.
 #[derive(Clone, Copy)]
@@ -98,21 +99,28 @@ fn mark_promotion(site: &mut ClusterSite, is_promoting: bool) -> Result<()> {
     save_attempt(site.link()?, ino, &attempt)
 }
 
-/// Warns of the copies that no gateway on this host could open. Their keys may be lost together with the primary.
-fn warn_of_missing_keys(link: &mut Link, names: &[String], observer: &dyn Observer) -> Result<()> {
-    for name in names {
-        if let Some((ino, _)) = volumes::peek(link, name)?
-            && let Some(header) = encryption::header(link, ino)?
-            && !encryption::can_unlock(&header)
-        {
-            observer.warn(&format!(
-                "volume `{name}` cannot be opened here: it needs the primary's encryption key `{}`, which this host lacks. \
-                 Install that key on the hosts of this cluster; if the name is taken, see `pstorage volume rekey --help`",
-                header.key
-            ));
-        }
+/// Fails unless the volume can become a mirror's source.
+fn check_source(link: &mut Link, file: &VolumeFile) -> Result<()> {
+    let volume = &file.name;
+    if let Some(other) = sources::mirror_of(link, file.ino)? {
+        bail_as!(InUse, "volume `{volume}` belongs to mirror `{}` already; remove that first", other.name);
     }
+    mirrored::check_not_copy(link, file, "mirror")?;
+    ensure_as!(
+        Unsupported,
+        Engine::of(link, file.ino)? != Some(Engine::Csnap),
+        "mirrors need native snapshots, but volume `{volume}` uses csnap; run `pstorage volume convert {volume}` first"
+    );
     Ok(())
+}
+
+/// Returns the member of this mirror whose volume has this name, or had it when it was deleted.
+fn member_named(link: &mut Link, mirror: &Mirror, name: &str) -> Result<Option<String>> {
+    Ok(match members::peek(link, name)? {
+        Some((_, Some(tag))) if tag.is_in(mirror) => Some(tag.member),
+        Some(_) => None,
+        None => mirror.all_members().find(|member| mirror.name_of(member) == name).cloned(),
+    })
 }
 
 fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
@@ -124,19 +132,19 @@ fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
     }
     let found = side.members()?;
     for (name, _) in found.iter().filter(|(_, volume)| volume.is_incomplete) {
+        let name = side.mirror.name_of(name);
         side.site.local.observer.warn(&format!(
             "volume `{name}` is incomplete, and cannot be attached; roll it back to a snapshot, or delete it"
         ));
     }
     let (name, volumes) = (side.site.name.clone(), Vec::from_iter(found.into_iter().map(|(name, _)| name)));
-    side.site
-        .with_locked(&volumes, |link, files| files.iter().try_for_each(|file| members::assign(link, file, None)))?;
+    side.site.with_locked(&volumes, |link, files| files.iter().try_for_each(|file| Tag::remove(link, file.ino)))?;
     MirrorRecord::delete(side.site.link()?, &name)?;
     side.site.report(|mirror| MirrorEvent::Removed { mirror });
     if volumes.len() < side.mirror.volumes.len()
-        && let Err(e) = members::release_renamed(side.site.link()?, side.mirror.id)
+        && let Err(e) = sources::release_all(side.site.link()?, side.mirror.id)
     {
-        side.site.local.observer.warn(&format!("a renamed volume may still have the mirror's snapshot: {e:#}"));
+        side.site.local.observer.warn(&format!("a replaced volume may still have the mirror's snapshot: {e:#}"));
     }
     Ok(())
 }
@@ -203,30 +211,62 @@ impl<'a> Local<'a> {
             is_new,
             "mirror `{name}` already exists; change it with `pstorage mirror set`, or choose another --name"
         );
-        let others = Listing::read(&mut leader)?.mirrors;
+        files.iter().try_for_each(|file| check_source(&mut link, file))?;
+        self.confirm_space(&mut link, &peer, &files)?;
+        let channel = Channel::dial_patiently(&mut link, &peer.name, &peer.addresses, &peer.key()?)?;
         for file in &files {
-            let volume = &file.name;
-            if let Some(other) = others.iter().find(|other| other.mirror.volumes.contains(volume)) {
-                bail_as!(InUse, "volume `{volume}` belongs to mirror `{}` already; remove that first", other.name);
-            }
-            mirrored::check_not_copy(&mut link, file, "mirror")?;
-            ensure_as!(
-                Unsupported,
-                Engine::of(&mut link, file.ino)? != Some(Engine::Csnap),
-                "mirrors need native snapshots, but volume `{volume}` uses csnap; run `pstorage volume convert {volume}` first"
-            );
+            Tag { mirror: mirror.id, member: file.name.clone() }.store(&mut link, file.ino)?;
         }
-        let dial = |link: &mut Link| Channel::dial_patiently(link, &peer.name, &peer.addresses, &peer.key()?);
-        let first = dial(&mut link)?;
-        if let Some(estimate) = self.estimate_copies(&mut link, first, &files) {
-            let action = format!("the copy in peer `{}`", peer.name);
-            let need = Need { action, work: Work::Mirror, accuracy: Accuracy::About, estimate };
-            need.confirm_in(&mut link, self.observer)?;
-        }
-        let channel = dial(&mut link)?;
-        files.iter().try_for_each(|file| members::assign(&mut link, file, Some(mirror.id)))?;
         store::create(&mut link, name, &Mirror { is_paused: true, ..mirror })?;
         link.close().map(|()| channel)
+    }
+
+    fn confirm_space(self, link: &mut Link, peer: &peers::Peer, files: &[VolumeFile]) -> Result<()> {
+        let channel = Channel::dial_patiently(link, &peer.name, &peer.addresses, &peer.key()?)?;
+        let Some(estimate) = self.estimate_copies(link, channel, files) else { return Ok(()) };
+        let action = format!("the copy in peer `{}`", peer.name);
+        Need { action, work: Work::Mirror, accuracy: Accuracy::About, estimate }.confirm_in(link, self.observer)
+    }
+
+    /// Adds and removes volumes, unless the peer refuses that. The mirror services then send the new ones.
+    pub fn change_volumes(self, name: &str, added: &[String], removed: &[String]) -> Result<Outcome> {
+        self.run(name, "change the volumes of", Scope::Primary, |side| {
+            let (mirror, link) = (side.mirror.clone(), side.site.link()?);
+            require_level(link, MEMBERSHIP_LEVEL, "that")?;
+            let mut leaving = Vec::new();
+            for volume in removed {
+                let unknown = || ErrorKind::NotFound.error(format!("volume `{volume}` does not belong to it"));
+                leaving.push(member_named(link, &mirror, volume)?.ok_or_else(unknown)?);
+            }
+            let files = self.lock_new_sources(link, &mirror, added)?;
+            let mut joining = Vec::new();
+            for file in &files {
+                let member = member::added(&file.name, host::random::nonzero_u64()? as u32);
+                Tag { mirror: mirror.id, member: member.clone() }.store(link, file.ino)?;
+                joining.push(member);
+            }
+            // A tag that the record lacks has no effect, so a failure can leave it.
+            side.change_members(&joining, &leaving)?;
+            side.site.report(|mirror| MirrorEvent::Set { mirror });
+            make_due(&mut side.site)
+        })
+    }
+
+    /// Skips the volumes that belong to this mirror already, so that a command can be repeated.
+    fn lock_new_sources(self, link: &mut Link, mirror: &Mirror, names: &[String]) -> Result<Vec<VolumeFile>> {
+        let mut files = Vec::new();
+        for name in std::collections::BTreeSet::from_iter(names) {
+            let file = volumes::get_for_change(link, name)?;
+            if Tag::of(link, file.ino)?.is_none_or(|tag| !tag.is_in(mirror)) {
+                check_source(link, &file)?;
+                files.push(file);
+            }
+        }
+        if !files.is_empty() {
+            let peer = peers::get(link, Some(&mirror.peer))?.paired()?;
+            self.confirm_space(link, &peer, &files)?;
+        }
+        Ok(files)
     }
 
     /// Asks the peer about its space. Returns `None` if it does not tell, as with release 0.4.
@@ -275,6 +315,7 @@ impl<'a> Local<'a> {
         let (mut reverted_to, mut undo) = (None, None);
         let outcome = self.run(name, "promote", Scope::Local, |side| {
             undo = side.mirror.undo;
+            let unfinished = if side.mirror.is_primary() { Vec::new() } else { side.mirror.names_of(&side.mirror.joining) };
             let was_promoting = side.site.attempt.is_promoting;
             mark_promotion(&mut side.site, side.mirror.role == Role::Copy)?;
             let result = if as_is { side.promote_as_is() } else { side.promote() };
@@ -283,8 +324,14 @@ impl<'a> Local<'a> {
                 _ = mark_promotion(&mut side.site, was_promoting);
             }
             reverted_to = result?;
+            for volume in unfinished {
+                self.observer.warn(&format!(
+                    "volume `{volume}` was being added or replaced. What has arrived of it is not part of the recovery point, and no \
+                     longer belongs to the mirror"
+                ));
+            }
             // The promotion has happened, whatever this finds.
-            _ = warn_of_missing_keys(side.site.link()?, &side.mirror.volumes, self.observer);
+            side.site.find_defects().unwrap_or_default().iter().for_each(|defect| self.observer.warn(defect));
             make_due(&mut side.site)
         })?;
         Ok(Outcome { reverted_to, has_undone_failback: undo.is_some() && reverted_to == undo, ..outcome })
@@ -309,21 +356,34 @@ impl<'a> Local<'a> {
         let incomplete = || classify(Refusal::NoCompletePoint.into());
         mirror.complete.ok_or_else(incomplete)?;
         // No snapshot is deleted under these locks, so the point that is complete afterwards stays.
-        members::lock(&mut link, mirror.id, &mirror.volumes).map_err(classify)?;
-        let point = store::read(&mut link, name, ino)?.complete.ok_or_else(incomplete)?;
-        let names = Vec::from_iter(mirror.volumes.iter().map(|volume| format!("{volume}-{suffix}")));
-        for (volume, clone) in mirror.volumes.iter().zip(&names) {
+        let mut index = Index::default();
+        let files = index.lock(&mut link, &mirror, &mirror.volumes).map_err(classify)?;
+        let latest = store::read(&mut link, name, ino)?;
+        ensure_as!(
+            Busy,
+            latest.volumes == mirror.volumes,
+            "the volumes of mirror `{name}` have just changed; try again"
+        );
+        let point = latest.complete.ok_or_else(incomplete)?;
+        let names = Vec::from_iter(mirror.volumes.iter().map(|member| format!("{}-{suffix}", latest.name_of(member))));
+        for (member, clone) in mirror.volumes.iter().zip(&names) {
             wire::volume::check_name(clone)?;
             let is_new = volumes::peek(&mut link, clone)?.is_none();
             ensure_as!(Exists, is_new, "volume `{clone}` already exists; delete it, or choose another --suffix");
-            match members::inspect(self.engines, &mut link, mirror.id, volume)? {
+            match index.inspect(self.engines, &mut link, &latest, member)? {
                 Found::Member(found) if found.at(point).is_some() => {}
                 _ => return Err(incomplete()),
             }
         }
-        warn_of_missing_keys(&mut link, &mirror.volumes, self.observer)?;
-        for (volume, clone) in mirror.volumes.iter().zip(&names) {
-            let base = format!("{volume}@{}", snapshot_name(point.id));
+        copies::find_defects(&mut link, &mut index, &latest)?.iter().for_each(|defect| self.observer.warn(defect));
+        let listing = store::Listing::read_with_faults(&mut Leader::of(&link)?)?;
+        if let Some(volume) = &listing.get(name)?.faulty_volume {
+            self.observer.warn(&format!(
+                "the copy of volume `{volume}` is damaged or cannot be read; see `pstorage volume info {volume}`"
+            ));
+        }
+        for (file, clone) in files.iter().zip(&names) {
+            let base = format!("{}@{}", file.name, snapshot_name(point.id));
             clones::clone(self.engines, &mut link, &base, clone, &|_, _| Ok(()), self.observer)?;
         }
         link.close().map(|()| (point, names))

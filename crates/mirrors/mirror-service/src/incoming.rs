@@ -78,8 +78,10 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
         "a command or an earlier transfer still has the mirror; try again later"
     );
     // The removal of a peer fences only the holders of locks.
-    peers::confirm(&mut link, peer)?;
-    Ok(Start::Locked(Box::new(ClusterSite::load(local, link, &name, ino)?), request))
+    let scope = peers::confirm(&mut link, peer)?.volumes;
+    let mut side = ClusterSite::load(local, link, &name, ino)?;
+    side.site.scope = scope;
+    Ok(Start::Locked(Box::new(side), request))
 }
 
 /// New copies get the layout of the directory of the volumes.
@@ -101,13 +103,13 @@ fn admit(link: &mut Link, peer: &Peer, name: &str, request: &Request) -> Result<
         }
         return Ok(verdict?);
     }
-    let Request::Open(offer) = request else { return Err(store::not_found(name)) };
+    let Some((offer, _)) = request.opening() else { return Err(store::not_found(name)) };
     let mirror = offer.new_copy(&peer.name, &peer.volumes, summary.restore, summary.now)?;
     // The id is what makes a volume a member, so a second record with it would reach the volumes of the first.
     let others = store::Listing::read(&mut Leader::of(link)?)?.mirrors;
     ensure!(others.iter().all(|other| other.mirror.id != mirror.id || other.name == name), Refusal::NameTaken);
-    for volume in &mirror.volumes {
-        ensure!(volumes::peek(link, volume)?.is_none(), Refusal::Unrelated(volume.clone()));
+    for volume in mirror.names_of(&mirror.volumes) {
+        ensure!(volumes::peek(link, &volume)?.is_none(), Refusal::Unrelated(volume));
     }
     store::create(link, name, &mirror).map(|()| None)
 }
@@ -138,15 +140,25 @@ fn record_lack_of_space(link: &mut Link, name: &str, ino: InodeId, error: &anyho
     update_attempt(link, name, ino, |last| Some(Attempt { no_space: Some(failure), ..last }))
 }
 
+/// Ends the failures of the copy, and records whether a guest could use its new recovery point.
+fn record_commit(site: &mut ClusterSite) -> Result<()> {
+    let announced = std::mem::take(&mut site.defects);
+    let defect = site.find_defects()?.into_iter().chain(announced).next();
+    let attempt = Attempt { no_space: None, is_promoting: false, defect, ..site.attempt.clone() };
+    if attempt != site.attempt {
+        let ino = site.ino;
+        save_attempt(site.link()?, ino, &attempt)?;
+        site.attempt = attempt;
+    }
+    Ok(())
+}
+
 fn handle_all(side: &mut Side<ClusterSite>, peer: &Peer, mut request: Request) -> Result<()> {
     let observer = side.site.local.observer;
     loop {
         let reply = side.handle(&peer.name, &request)?;
-        let last = &mut side.site.attempt;
-        if matches!(request, Request::Commit(_)) && (last.no_space.is_some() || last.is_promoting) {
-            (last.no_space, last.is_promoting) = (None, false);
-            let (ino, attempt) = (side.site.ino, side.site.attempt.clone());
-            save_attempt(side.site.link()?, ino, &attempt)?;
+        if matches!(request, Request::Commit(_)) {
+            record_commit(&mut side.site)?;
         }
         let (link, channel) = side.site.connections()?;
         reply.map_or(Ok(()), |reply| channel.writer.send(&Frame::Reply(reply), &[]))?;

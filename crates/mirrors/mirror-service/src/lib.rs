@@ -7,6 +7,8 @@
 //! | `channel` | An authenticated and encrypted connection. |
 //! | [`store`] | Lists and locks the mirrors. |
 //! | `members` | Finds the volumes of a mirror. |
+//! | `sources` | What the commands on volumes do for a mirror's source. |
+//! | `copies` | Names, checks and releases the copies. |
 //! | `properties` | What a copy takes over besides the content. |
 //! | `site` | Runs the steps of the state machine in this cluster. |
 //! | `outgoing` | Sends requests and streams. |
@@ -17,6 +19,7 @@
 
 mod channel;
 mod commands;
+mod copies;
 #[cfg(test)]
 mod fixtures;
 mod incoming;
@@ -26,10 +29,11 @@ pub mod peers;
 mod properties;
 mod service;
 mod site;
+mod sources;
 pub mod store;
 mod token;
 
 pub use commands::{Change, Local, Outcome};
-pub use members::release_if_orphaned;
 pub use service::serve;
+pub use sources::{effect_of_deletion, prepare_replacement, release_if_orphaned};
 pub use token::Token;

@@ -85,6 +85,24 @@ fn failure_of(error: &anyhow::Error, is_lasting: bool) -> Failure {
     Failure { cause, is_conflict, is_reported: is_lasting || is_conflict }
 }
 
+/// Release 0.4 takes a change for another mirror, or closes the connection.
+fn explain_refused_change(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(Refusal::NameTaken) => anyhow::anyhow!(
+            "the mirror's volumes have changed, which the peer does not accept; upgrade it, or undelete the deleted volumes"
+        ),
+        Some(_) => error,
+        None => {
+            error.context("the peer has not accepted the change of the volumes, which needs a later release than 0.4")
+        }
+    }
+}
+
+/// Interrupts the stream of a joining volume.
+#[derive(Debug, thiserror::Error)]
+#[error("the next recovery point is due")]
+struct PointDue;
+
 impl ClusterSite<'_> {
     pub fn call_peer(&mut self, request: Request) -> Result<Reply> {
         if self.channel.is_none() {
@@ -92,27 +110,38 @@ impl ClusterSite<'_> {
             let peer = peers::get(link, Some(&name))?.paired()?;
             self.channel = Some(Channel::dial(link, &name, &peer.addresses, &peer.key()?)?);
         }
+        let is_change = request
+            .opening()
+            .is_some_and(|(offer, joining)| offer.volumes != self.stored.volumes || joining != self.stored.joining);
         let frame = Frame::Request { mirror: self.name.clone(), request };
         let (link, channel) = self.connections()?;
-        match channel.call(link, &frame)? {
+        match channel
+            .call(link, &frame)
+            .map_err(|error| if is_change { explain_refused_change(error) } else { error })?
+        {
             Frame::Reply(reply) => Ok(reply),
             _ => Err(Refusal::Unexpected.into()),
         }
     }
 
-    pub fn send_stream(&mut self, transfer: Transfer) -> Result<()> {
+    /// Returns false if the deadline has ended the stream and the connection.
+    pub fn send_stream(&mut self, transfer: Transfer, deadline: Option<Instant>) -> Result<bool> {
+        let missing = Refusal::Missing(self.stored.name_of(&transfer.volume).into());
+        let (volume, _) = self.find(&transfer.volume)?.ok_or(missing)?;
         let (Local { engines, at, observer }, ino, rate) = (self.local, self.ino, self.stored.settings.rate);
         let (snapshot, base) = (members::name_of(transfer.snapshot), transfer.base.map(members::name_of));
         let selection =
-            Selection { volume: &transfer.volume, snapshot: &snapshot, from: base.as_deref(), resume: transfer.offset };
+            Selection { volume: &volume, snapshot: &snapshot, from: base.as_deref(), resume: transfer.offset };
         let request = Frame::Request { mirror: self.name.clone(), request: Request::Transfer(transfer.clone()) };
         let (mut attempt, meter) = (self.attempt.clone(), Meter { sent: self.attempt.sent.into(), ..Meter::default() });
-        let names = self.stored.volumes.clone();
+        let mut sources = Vec::new();
+        for member in Vec::from_iter(self.stored.all_members().cloned()) {
+            sources.extend(self.find(&member)?.map(|(_, ino)| ino));
+        }
         let (link, channel) = self.connections()?;
-        let sources = names.iter().map(|name| volumes::inode_of(link, name)).collect::<Result<Vec<_>>>()?;
         let mut next_space_check = Instant::now() + SPACE_CHECK_INTERVAL;
         let frames = DataFrames { writer: channel.writer.clone(), meter: &meter, rate, bucket: TokenBucket::default() };
-        let source = volumes::get(link, &transfer.volume)?;
+        let source = volumes::get(link, &volume)?;
         let properties = Properties::of(link, &source)?;
         let whole = transfer.base.is_none().then_some(source);
         let work = || {
@@ -132,6 +161,8 @@ impl ClusterSite<'_> {
             observer.check_cancelled()?;
             ensure!(channel.poll(Duration::ZERO)?.is_none(), Refusal::Unexpected);
             let (done, total) = (meter.done.load(Relaxed), meter.total.load(Relaxed));
+            // A stream that has sent nothing yet would never advance.
+            ensure!(deadline.is_none_or(|time| Instant::now() < time) || done <= transfer.offset, PointDue);
             let latest = (done, meter.sent.load(Relaxed));
             if latest != position {
                 (position, advanced_at) = (latest, Instant::now());
@@ -150,7 +181,7 @@ impl ClusterSite<'_> {
             }
             if Instant::now() >= next_record {
                 next_record = Instant::now() + PROGRESS_INTERVAL;
-                attempt.progress = Some(Progress { volume: transfer.volume.clone(), done, total });
+                attempt.progress = Some(Progress { volume: volume.clone(), done, total });
                 attempt.sent = meter.sent.load(Relaxed);
                 // An earlier failure is over, even if this transfer takes days.
                 attempt.failure.take_if(|_| done > transfer.offset);
@@ -167,7 +198,11 @@ impl ClusterSite<'_> {
         let result =
             result.map_err(|e| if meter.is_cancelled() { e } else { channel.poll(POLL_INTERVAL).err().unwrap_or(e) });
         self.attempt.sent = meter.sent.load(Relaxed);
-        result
+        if result.as_ref().is_err_and(|error| error.is::<PointDue>()) {
+            self.channel = None;
+            return Ok(false);
+        }
+        result.map(|()| true)
     }
 
     /// Runs steps that contact the peer, and records their result. The event log gets only the failures that last.

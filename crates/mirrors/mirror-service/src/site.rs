@@ -1,8 +1,10 @@
 //! Runs the steps of a mirror's state machine in this cluster. Every change uses the one session that holds the mirror's lock.
 
 use crate::channel::{Channel, POLL_INTERVAL, keep_session};
+use crate::members::{self, Index, Tag};
+use crate::properties::Properties;
 use crate::store::{self, AttemptRecord, MirrorRecord};
-use crate::{Local, members};
+use crate::{Local, copies};
 use anyhow::{Context, Result, ensure};
 use mirror::{
     Attempt, Found, Frame, Mirror, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Status, Transfer,
@@ -11,8 +13,9 @@ use session::error::ErrorKind;
 use session::files;
 use session::leader::Leader;
 use session::link::Link;
-use session::records::Record;
+use session::records::{Record, require_level};
 use snapshot_stream::{Decoder, Header};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use volume_admin::budget::reserve::{AtReserve, Reserve};
@@ -23,11 +26,13 @@ use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, VolumeFile, attachment};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::AccessMode;
-use wire::volume::mirrors::{ATTEMPT_XATTR, MirrorEvent, snapshot_name};
+use wire::volume::mirrors::{ATTEMPT_XATTR, MEMBERSHIP_LEVEL, MirrorEvent, snapshot_name};
 
 const NO_SESSION: &str = "the session has ended after an earlier failure";
 /// A chunk server that is offline frees no space, and must not hold up a promotion.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
+/// A joining volume advances even if the others take the whole interval.
+const JOINING_TIME_MIN: Duration = Duration::from_secs(10);
 
 pub(crate) struct ClusterSite<'a> {
     pub local: Local<'a>,
@@ -42,6 +47,13 @@ pub(crate) struct ClusterSite<'a> {
     pub channel: Option<Channel>,
     /// The name of the snapshots from [`Site::preserve`].
     pub preserved: Option<String>,
+    pub index: Index,
+    /// The patterns of the volumes that the peer may create.
+    pub scope: Vec<String>,
+    /// What the copies could not take over from the streams of this connection.
+    pub defects: Vec<String>,
+    /// The names of the sources of those streams, by member.
+    announced_names: BTreeMap<String, String>,
     restore: u64,
     /// It limits the transfers of all volumes, but no rollback, without which the copy would be unusable.
     reserve: Reserve,
@@ -66,6 +78,10 @@ impl<'a> ClusterSite<'a> {
             link: Some(link),
             channel: None,
             preserved: None,
+            index: Index::default(),
+            scope: Vec::new(),
+            defects: Vec::new(),
+            announced_names: BTreeMap::new(),
             trim_deadline: Instant::now(),
             restore: summary.restore,
             clock: (summary.now, Instant::now()),
@@ -106,14 +122,77 @@ impl<'a> ClusterSite<'a> {
         self.link.map_or(Ok(()), Link::close)
     }
 
+    /// Returns the name and the file of a member's volume.
+    pub fn find(&mut self, member: &str) -> Result<Option<(String, InodeId)>> {
+        self.index.find(self.link.as_mut().context(NO_SESSION)?, &self.stored, member)
+    }
+
+    pub fn find_defects(&mut self) -> Result<Vec<String>> {
+        copies::find_defects(self.link.as_mut().context(NO_SESSION)?, &mut self.index, &self.stored)
+    }
+
+    /// Creates the empty copy for a member's first stream.
+    fn create_copy(&mut self, link: &mut Link, transfer: &Transfer, header: &Header) -> Result<()> {
+        let wanted = self.stored.name_of(&transfer.volume);
+        ensure!(header.base.is_none() && header.start == 0, Refusal::Changed(wanted.into()));
+        let name = if volumes::peek(link, wanted)?.is_none() { wanted.into() } else { copies::spare_name(wanted)? };
+        let mode = if transfer.is_exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
+        let tag = Tag { mirror: self.stored.id, member: transfer.volume.clone() };
+        mirrored::create(link, &name, header, self.ino, &|link, file| {
+            attachment::set_mode(link, file, mode).and_then(|()| tag.store(link, file.ino))
+        })?;
+        self.index.insert(&transfer.volume, &name);
+        Ok(())
+    }
+
+    /// The copy gets its new name only with the next recovery point.
+    fn adopt(&mut self, link: &mut Link, transfer: &Transfer, copy: &VolumeFile, source: Properties) -> Result<()> {
+        self.defects.extend(source.apply(link, copy, self.local.observer)?);
+        let (old, new) = (self.stored.name_of(&transfer.volume), source.name);
+        if transfer.is_exclusive && !attachment::make_copy_exclusive(link, copy)? {
+            self.defects.push(format!("the copy of volume `{old}` cannot become exclusive; stop its readers"));
+        }
+        wire::volume::check_name(&new)?;
+        if old == new || self.is_in_scope(&new) {
+            self.announced_names.insert(transfer.volume.clone(), new);
+        } else {
+            let refusal = Refusal::OutOfScope(new);
+            self.defects.push(format!("the copy of volume `{old}` cannot follow its source's new name: {refusal}"));
+        }
+        Ok(())
+    }
+
+    /// The link is dropped after a failure.
+    fn apply_stream(&mut self, mut link: Link, channel: &mut Channel, transfer: &Transfer) -> Result<()> {
+        let Local { engines, observer, .. } = self.local;
+        let name = self.stored.name_of(&transfer.volume).to_owned();
+        // The sender may take long to find the changes.
+        ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
+        let announced = channel.announced.take();
+        let properties = channel.properties.take();
+        let (decoder, header) = Decoder::new(channel)?;
+        ensure!(is_acceptable(&header, transfer), Refusal::Changed(name));
+        if self.index.find(&mut link, &self.stored, &transfer.volume)?.is_none() {
+            self.create_copy(&mut link, transfer, &header)?;
+        }
+        let file = self.index.lock(&mut link, &self.stored, std::slice::from_ref(&transfer.volume))?.remove(0);
+        if let Some(properties) = properties {
+            self.adopt(&mut link, transfer, &file, properties)?;
+        }
+        let present = if header.base.is_none() { data_bytes(self.local.at, &file).unwrap_or(0) } else { 0 };
+        self.reserve.expect(file.layout, remaining_bytes(&header, announced, present));
+        let link = mirrored::apply(engines, link, file.clone(), (decoder, header), &mut self.reserve, observer);
+        mirrored::unlock(self.link.insert(link.with_context(|| format!("cannot receive volume `{name}`"))?), file.ino)
+    }
+
     /// Holds the change locks of some volumes for one step only, so that a long transfer delays no command.
     pub fn with_locked(
         &mut self,
         names: &[String],
         step: impl FnOnce(&mut Link, &[VolumeFile]) -> Result<()>,
     ) -> Result<()> {
-        let (id, link) = (self.stored.id, self.link()?);
-        let files = members::lock(link, id, names)?;
+        let link = self.link.as_mut().context(NO_SESSION)?;
+        let files = self.index.lock(link, &self.stored, names)?;
         let result = step(link, &files);
         result.and(files.iter().try_for_each(|file| mirrored::unlock(link, file.ino)))
     }
@@ -136,8 +215,14 @@ impl Site for ClusterSite<'_> {
 
     fn save(&mut self, mirror: &Mirror) -> Result<()> {
         let ino = self.ino;
+        if !self.stored.has_changed_members() {
+            store::check_level(self.link()?, mirror)?;
+        }
         MirrorRecord::write(self.link()?, ino, mirror)?;
         let old = std::mem::replace(&mut self.stored, mirror.clone());
+        if mirror.volumes != old.volumes {
+            self.report(|mirror| MirrorEvent::Set { mirror });
+        }
         if mirror.is_primary() && mirror.generation != old.generation {
             self.report(|mirror| MirrorEvent::Promoted { mirror });
             self.attempt = Attempt::default();
@@ -149,8 +234,7 @@ impl Site for ClusterSite<'_> {
     }
 
     fn inspect(&mut self, volume: &str) -> Result<Found> {
-        let (engines, id) = (self.local.engines, self.stored.id);
-        members::inspect(engines, self.link()?, id, volume)
+        self.index.inspect(self.local.engines, self.link.as_mut().context(NO_SESSION)?, &self.stored, volume)
     }
 
     fn set_read_only(&mut self, volume: &str, is_read_only: bool) -> Result<()> {
@@ -163,10 +247,10 @@ impl Site for ClusterSite<'_> {
 
     fn take(&mut self, volumes: &[String], point: Point) -> Result<()> {
         let engines = self.local.engines;
-        let names = Vec::from_iter(volumes.iter().map(|volume| format!("{volume}@{}", snapshot_name(point.id))));
-        let (names, uuid) =
-            (Vec::from_iter(names.iter().map(String::as_str)), |random| Snapshot::uuid_in(point.id, random as u64));
-        self.with_locked(volumes, |link, _| {
+        let uuid = |random| Snapshot::uuid_in(point.id, random as u64);
+        self.with_locked(volumes, |link, files| {
+            let names = Vec::from_iter(files.iter().map(|file| format!("{}@{}", file.name, snapshot_name(point.id))));
+            let names = Vec::from_iter(names.iter().map(String::as_str));
             snapshots::take_with_uuids(engines, link, &names, Some(Engine::Native), &uuid).map(drop)
         })
     }
@@ -203,7 +287,7 @@ impl Site for ClusterSite<'_> {
     fn revert(&mut self, volume: &str, uuid: Option<u128>) -> Result<()> {
         let Local { engines, observer, .. } = self.local;
         let mut link = self.link.take().context(NO_SESSION)?;
-        let file = members::lock(&mut link, self.stored.id, &[volume.into()])?.remove(0);
+        let file = self.index.lock(&mut link, &self.stored, &[volume.into()])?.remove(0);
         while Instant::now() < self.trim_deadline && native::list(&mut link, file.ino)?.is_trimming {
             link.sleep(POLL_INTERVAL)?;
         }
@@ -212,35 +296,16 @@ impl Site for ClusterSite<'_> {
             None => mirrored::abandon_content(engines, link, &file),
         };
         mirrored::unlock(
-            self.link.insert(link.with_context(|| format!("cannot roll back volume `{volume}`"))?),
+            self.link.insert(link.with_context(|| format!("cannot roll back volume `{}`", file.name))?),
             file.ino,
         )
     }
 
     fn receive(&mut self, transfer: &Transfer) -> Result<()> {
-        let (Local { engines, observer, .. }, id, name) = (self.local, self.stored.id, &transfer.volume);
-        let (mut link, channel) = self.link.take().zip(self.channel.as_mut()).context(NO_SESSION)?;
-        // The sender may take long to find the changes.
-        ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
-        let announced = channel.announced.take();
-        let properties = channel.properties.take();
-        let (decoder, header) = Decoder::new(channel)?;
-        ensure!(is_acceptable(&header, transfer), Refusal::Changed(name.clone()));
-        if volumes::peek(&mut link, name)?.is_none() {
-            ensure!(header.base.is_none() && header.start == 0, Refusal::Changed(name.clone()));
-            let mode = if transfer.is_exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
-            mirrored::create(&mut link, name, &header, self.ino, &|link, file| {
-                attachment::set_mode(link, file, mode).and_then(|()| members::assign(link, file, Some(id)))
-            })?;
-        }
-        let file = members::lock(&mut link, id, std::slice::from_ref(name))?.remove(0);
-        if let Some(properties) = properties {
-            properties.apply(&mut link, &file, observer)?;
-        }
-        let present = if header.base.is_none() { data_bytes(self.local.at, &file).unwrap_or(0) } else { 0 };
-        self.reserve.expect(file.layout, remaining_bytes(&header, announced, present));
-        let link = mirrored::apply(engines, link, file.clone(), (decoder, header), &mut self.reserve, observer);
-        mirrored::unlock(self.link.insert(link.with_context(|| format!("cannot receive volume `{name}`"))?), file.ino)
+        let (link, mut channel) = self.link.take().zip(self.channel.take()).context(NO_SESSION)?;
+        let result = self.apply_stream(link, &mut channel, transfer);
+        self.channel = Some(channel);
+        result
     }
 
     fn call(&mut self, request: Request) -> Result<Reply> {
@@ -248,7 +313,50 @@ impl Site for ClusterSite<'_> {
     }
 
     fn send(&mut self, transfer: Transfer) -> Result<()> {
-        self.send_stream(transfer)
+        self.send_stream(transfer, None).map(drop)
+    }
+
+    fn send_until_due(&mut self, transfer: Transfer) -> Result<bool> {
+        let due = self.stored.complete.map_or(0, |point| point.time.saturating_add(self.stored.settings.interval));
+        let rest = Duration::from_secs(due.saturating_sub(self.now()));
+        self.send_stream(transfer, Some(Instant::now() + rest.max(JOINING_TIME_MIN)))
+    }
+
+    fn is_in_scope(&self, name: &str) -> bool {
+        self.scope.iter().any(|pattern| wire::access::matches(pattern, name))
+    }
+
+    fn member_in_slot(&mut self, member: &str) -> Result<Option<String>> {
+        self.index.member_in_slot(self.link.as_mut().context(NO_SESSION)?, &self.stored, member)
+    }
+
+    fn source_names(&mut self) -> Result<BTreeMap<String, String>> {
+        let mut names = std::mem::take(&mut self.announced_names);
+        if self.stored.is_primary() {
+            for member in Vec::from_iter(self.stored.all_members().cloned()) {
+                names.extend(self.find(&member)?.map(|(name, _)| (member, name)));
+            }
+        }
+        names.retain(|member, name| self.stored.name_of(member) != name);
+        // Below that level, the mirror continues under the earlier names.
+        if !names.is_empty() && require_level(self.link()?, MEMBERSHIP_LEVEL, "a new name").is_err() {
+            names.clear();
+        }
+        Ok(names)
+    }
+
+    fn rename_copies(&mut self) -> Result<()> {
+        // A name must not hold up a promotion. The status reports it.
+        if let Err(e) = self.apply_names() {
+            self.local
+                .observer
+                .warn(&format!("the copies of mirror `{}` may keep their earlier names: {e:#}", self.name));
+        }
+        Ok(())
+    }
+
+    fn dismiss(&mut self, member: &str) -> Result<()> {
+        self.release(member)
     }
 }
 

@@ -6,7 +6,7 @@ use client::{ClientAnswer, LockAction};
 use mirror::{Attempt, Mirror, Status};
 use session::leader::Leader;
 use session::link::Link;
-use session::records::Record;
+use session::records::{Record, require_level};
 use session::{bail_as, ensure_as, error_as};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -16,7 +16,9 @@ use wire::attributes::{self, Attribute};
 use wire::locks::{LockKind, LockResult};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::volume::VolumeEvent;
-use wire::volume::mirrors::{HOLDER_BYTE, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing};
+use wire::volume::mirrors::{
+    HOLDER_BYTE, MEMBERSHIP_LEVEL, MIRRORS_DIRECTORY, MIRRORS_MAX, MirrorEvent, MirrorListing,
+};
 use wire::volume::status::Effect;
 
 /// Each waiter that is ahead in the queue of the lock takes one round.
@@ -91,7 +93,7 @@ impl Listing {
         });
         for copy in copies {
             let is_faulty = |name: &&String| faulty.iter().any(|volume| volume.name == name.as_bytes());
-            copy.faulty_volume = copy.mirror.volumes.iter().find(is_faulty).cloned();
+            copy.faulty_volume = copy.mirror.names_of(&copy.mirror.volumes).iter().find(is_faulty).cloned();
         }
         Ok(listing)
     }
@@ -153,7 +155,17 @@ pub(crate) fn read(link: &mut Link, name: &str, ino: InodeId) -> Result<Mirror> 
     MirrorRecord::decode_reply(name, reply)?.ok_or_else(|| unreadable(name))
 }
 
+/// Fails if a host of this cluster may be unable to read the record.
+pub(crate) fn check_level(link: &mut Link, mirror: &Mirror) -> Result<()> {
+    if mirror.has_changed_members() {
+        require_level(link, MEMBERSHIP_LEVEL, "a change of a mirror's volumes")
+    } else {
+        Ok(())
+    }
+}
+
 pub(crate) fn create(link: &mut Link, name: &str, mirror: &Mirror) -> Result<()> {
+    check_level(link, mirror)?;
     ensure_as!(
         InvalidInput,
         !MirrorRecord::is_full(link)?,

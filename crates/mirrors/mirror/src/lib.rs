@@ -6,6 +6,8 @@
 //! | Module | Job |
 //! |---|---|
 //! | `record` | What a cluster stores about a mirror. |
+//! | [`member`] | The names by which both clusters know a mirror's volumes. |
+//! | `membership` | Adds, removes, renames and replaces volumes. |
 //! | `message` | What the clusters send each other. |
 //! | `site` | The steps that a cluster provides. |
 //! | `sender` | Chooses the recovery point and the bases, and sends the changes. |
@@ -14,6 +16,8 @@
 //! | `status` | When a mirror is due, and whether it is healthy. |
 #![forbid(unsafe_code)]
 
+pub mod member;
+mod membership;
 mod message;
 mod receiver;
 mod record;

@@ -36,11 +36,27 @@ pub enum Request {
         point: Point,
         next: u64,
     },
+    /// Like [`Self::Open`], with further members that belong to no point yet. Release 0.4 closes the connection.
+    OpenWithJoining {
+        offer: Offer,
+        joining: Vec<String>,
+    },
+}
+
+impl Request {
+    /// Returns the offer and the joining members of a request that opens a transfer.
+    pub fn opening(&self) -> Option<(&Offer, &[String])> {
+        match self {
+            Request::Open(offer) => Some((offer, &[])),
+            Request::OpenWithJoining { offer, joining } => Some((offer, joining)),
+            Request::Transfer(_) | Request::Commit(_) | Request::HandOver { .. } => None,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// What the copy has of each volume, in the order of the offer.
+    /// What the copy has of each volume, in the order of the offer. The joining ones follow.
     Opened(Vec<Volume>),
     Done,
 }

@@ -1,9 +1,9 @@
 //! What a cluster stores about a mirror.
 
-use crate::Refusal;
+use crate::{Refusal, member};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use wire::file_snapshots::GROUP_MAX;
-use wire::volume::check_name;
 
 const INTERVAL_MAX: u64 = 366 * 86_400;
 
@@ -50,8 +50,17 @@ pub struct Mirror {
     /// A random number, which is the same in both clusters.
     pub id: u64,
     pub peer: String,
-    /// Sorted.
+    /// The [members](member) of the primary's next point, or of the copy's recovery point. Sorted.
     pub volumes: Vec<String>,
+    /// The members that are being sent for the first time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joining: Vec<String>,
+    /// The former members that have yet to become ordinary volumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaving: Vec<String>,
+    /// The names that the primary has given to its volumes since they became members, by slot.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub names: BTreeMap<String, String>,
     pub settings: Settings,
     #[serde(rename = "paused")]
     pub is_paused: bool,
@@ -82,14 +91,14 @@ impl Mirror {
         now: u64,
     ) -> Result<Mirror, Refusal> {
         settings.check()?;
-        let has_valid_names = volumes.iter().all(|name| check_name(name).is_ok());
-        if !(1..=GROUP_MAX).contains(&volumes.len()) || !volumes.is_sorted_by(|a, b| a < b) || !has_valid_names {
-            return Err(Refusal::InvalidVolumes);
-        }
+        Mirror::check_members(&volumes, &[])?;
         Ok(Mirror {
             id,
             peer: peer.into(),
             volumes,
+            joining: Vec::new(),
+            leaving: Vec::new(),
+            names: BTreeMap::new(),
             settings,
             is_paused: false,
             role: Role::Primary,
@@ -100,6 +109,47 @@ impl Mirror {
             pending: None,
             created: now,
         })
+    }
+
+    pub(crate) fn check_members(volumes: &[String], joining: &[String]) -> Result<(), Refusal> {
+        let all = volumes.iter().chain(joining);
+        let slots = BTreeSet::from_iter(all.clone().map(|name| member::slot(name)));
+        let is_valid = !volumes.is_empty()
+            && volumes.is_sorted()
+            && slots.len() == volumes.len() + joining.len()
+            && slots.len() <= GROUP_MAX
+            && all.clone().all(|name| member::is_valid(name));
+        is_valid.then_some(()).ok_or(Refusal::InvalidVolumes)
+    }
+
+    /// Includes the joining ones.
+    pub fn all_members(&self) -> impl Iterator<Item = &String> + Clone {
+        self.volumes.iter().chain(&self.joining)
+    }
+
+    /// Returns the name that a member's volume had in the primary at the last transfer.
+    pub fn name_of<'a>(&'a self, name: &'a str) -> &'a str {
+        self.names.get(member::slot(name)).map_or(member::first_name(name), String::as_str)
+    }
+
+    /// Returns the sorted names of the volumes of some members.
+    pub fn names_of(&self, members: &[String]) -> Vec<String> {
+        let mut names = Vec::from_iter(members.iter().map(|name| self.name_of(name).to_owned()));
+        names.sort();
+        names
+    }
+
+    /// Records the names of some members, and forgets those of the former ones.
+    pub(crate) fn set_names(&mut self, new: &BTreeMap<String, String>) {
+        self.names.extend(new.iter().map(|(own, name)| (member::slot(own).into(), name.clone())));
+        let slots = BTreeSet::from_iter(self.all_members().map(|own| member::slot(own).to_owned()));
+        self.names.retain(|slot, name| slots.contains(slot) && name != member::first_name(slot));
+    }
+
+    /// Whether the record says that the volumes have changed, which release 0.4 cannot read.
+    pub fn has_changed_members(&self) -> bool {
+        !(self.joining.is_empty() && self.leaving.is_empty() && self.names.is_empty())
+            || !self.volumes.iter().all(|name| member::is_original(name))
     }
 
     /// The point to which a promotion returns a copy.

@@ -34,9 +34,7 @@ pub enum Refusal {
     OutOfScope(String),
     #[error("a volume named `{0}` exists, and does not belong to the mirror; rename it, or remove the mirror")]
     Unrelated(String),
-    #[error(
-        "volume `{0}` has been deleted or renamed, and its copy stays; bring it back, or run `pstorage mirror remove`"
-    )]
+    #[error("volume `{0}` has been deleted, and its copy stays; bring it back, or run `pstorage mirror remove`")]
     Missing(String),
     #[error(
         "the copy of volume `{0}` is writable, and may have newer data; run `pstorage mirror failback` in that cluster"

@@ -12,6 +12,8 @@ impl<S: Site> Side<S> {
         if !self.mirror.is_primary() {
             return Err(Refusal::NotPrimary.into());
         }
+        self.follow_volumes()?;
+        self.finish_joining()?;
         self.while_changing(|side| match side.rules.switch_freezes_first {
             true => side.set_read_only(true).and_then(|()| side.send_present()),
             false => side.send_present().and_then(|()| side.set_read_only(true)),
@@ -25,14 +27,15 @@ impl<S: Site> Side<S> {
 
     pub(crate) fn hand_over(&mut self, next: u64) -> Result<(), S::Error> {
         let point = self.mirror.complete.ok_or(Refusal::NoCompletePoint)?;
-        self.site.call(Request::HandOver { offer: self.offer()?, point, next })?;
+        self.site.call(Request::HandOver { offer: self.mirror.offer()?, point, next })?;
         self.update(|mirror| (mirror.role, mirror.generation, mirror.is_paused) = (Role::Copy, Some(next), false))
     }
 
     /// Makes this side the primary without the peer. A copy returns to its last complete point, which is the result.
     pub fn promote(&mut self) -> Result<Option<Point>, S::Error> {
         if self.mirror.is_primary() && !self.is_held() {
-            return self.thaw().map(|()| None);
+            self.thaw()?;
+            return self.dismiss_leaving().map(|()| None);
         }
         let generation = self.site.random()?;
         let members = self.members()?;
@@ -66,7 +69,7 @@ impl<S: Site> Side<S> {
             self.mirror.generation.is_none() && !members.is_empty() && members.iter().all(|(own, _)| own != name)
         };
         if let Some(name) = self.mirror.volumes.iter().find(|name| !is_usable(name) && !was_deleted(name)) {
-            return Err(Refusal::Incomplete(name.clone()).into());
+            return Err(Refusal::Incomplete(self.mirror.name_of(name).into()).into());
         }
         let generation = self.site.random()?;
         self.become_primary(generation)?;
@@ -78,6 +81,7 @@ impl<S: Site> Side<S> {
         let members = self.members()?;
         let mut undo = self.complete_point(&members);
         if self.mirror.is_primary() {
+            self.follow_names()?;
             let is_usable =
                 members.iter().filter(|(_, volume)| !volume.is_incomplete).count() == self.mirror.volumes.len();
             undo = self.while_changing(|side| {
@@ -92,6 +96,8 @@ impl<S: Site> Side<S> {
             undo.map_or(Ok(()), |point| self.revert_all(&members, point))?;
             self.preserve(&members)?;
         }
+        // No snapshot preserves their content, so they must not become copies.
+        self.dismiss_joining()?;
         let (restore, now) = (Some(self.site.restore()), self.site.now());
         self.update(|mirror| {
             (mirror.role, mirror.generation, mirror.restore) = (Role::Copy, None, restore);
@@ -103,6 +109,8 @@ impl<S: Site> Side<S> {
     /// Makes the volumes ordinary ones, before the record is deleted. Returns false if a copy could not return to a complete
     /// point. All volumes then keep their snapshots, and those that lack the point keep their content.
     pub fn release(&mut self) -> Result<bool, S::Error> {
+        self.rename_copies()?;
+        self.dismiss_joining()?;
         let members = self.members()?;
         let point =
             self.mirror.recovery_point().filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
@@ -151,14 +159,19 @@ impl<S: Site> Side<S> {
 
     /// The role is saved before any volume is writable, so that no later attempt reverts a guest's writes.
     pub(crate) fn become_primary(&mut self, generation: u64) -> Result<(), S::Error> {
+        self.rename_copies()?;
         let (restore, now) = (Some(self.site.restore()), self.site.now());
         self.update(|mirror| {
+            if !mirror.is_primary() {
+                mirror.leaving.append(&mut mirror.joining);
+            }
             // A pause from an earlier tenure would leave the new primary unprotected.
             mirror.is_paused &= mirror.is_primary();
             (mirror.role, mirror.generation, mirror.restore) = (Role::Changing, Some(generation), restore);
             (mirror.undo, mirror.pending, mirror.created) = (None, None, now);
         })?;
-        self.thaw()
+        self.thaw()?;
+        self.dismiss_leaving()
     }
 
     /// Runs steps that make a primary's volumes read-only, and makes them writable again after a failure.

@@ -2,6 +2,7 @@
 
 use crate::{Mirror, Point, Refusal, Reply, Request, Transfer};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -56,9 +57,13 @@ impl Volume {
     pub(crate) fn has(&self, uuid: u128) -> bool {
         self.snapshots.iter().any(|own| own.is_intact && own.uuid == uuid)
     }
+
+    pub(crate) fn has_common_snapshot(&self, other: &Volume) -> bool {
+        self.snapshots.iter().any(|own| own.is_intact && other.has(own.uuid))
+    }
 }
 
-/// What has the name of one of a mirror's volumes.
+/// The volume of a member, or else what has its name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
     Nothing,
@@ -67,6 +72,8 @@ pub enum Found {
 }
 
 /// One cluster, for the holder of one mirror's lock. Every change fails once that lock is lost.
+///
+/// A volume is identified by its [member](crate::member), whatever its name is.
 pub trait Site {
     type Error: From<Refusal>;
 
@@ -94,6 +101,18 @@ pub trait Site {
     fn call(&mut self, request: Request) -> Result<Reply, Self::Error>;
     /// Sends [`Request::Transfer`] and its stream. A failure of the peer may appear only in a later call.
     fn send(&mut self, transfer: Transfer) -> Result<(), Self::Error>;
+    /// Like [`Self::send`], but ends the connection and returns false once the next point is due.
+    fn send_until_due(&mut self, transfer: Transfer) -> Result<bool, Self::Error>;
+    /// Whether the peer may create a volume with this name.
+    fn is_in_scope(&self, name: &str) -> bool;
+    /// Returns the member or its replacement, unless the volume has been deleted.
+    fn member_in_slot(&mut self, member: &str) -> Result<Option<String>, Self::Error>;
+    /// Returns the names of the primary's volumes by member. A copy knows those that this connection has announced.
+    fn source_names(&mut self) -> Result<BTreeMap<String, String>, Self::Error>;
+    /// Gives the copies the names that the record has, as far as no unrelated volume has those.
+    fn rename_copies(&mut self) -> Result<(), Self::Error>;
+    /// Makes a member's volume, if there is one, a writable volume without recovery points.
+    fn dismiss(&mut self, member: &str) -> Result<(), Self::Error>;
 }
 
 /// Switches for the model test, which must fail without each of them.
@@ -127,14 +146,14 @@ pub struct Side<S> {
     pub site: S,
     pub mirror: Mirror,
     pub rules: Rules,
-    /// This side has accepted the peer's offer.
-    pub(crate) is_open: bool,
+    /// The members of the peer's next point, once this side has accepted its offer.
+    pub(crate) offered: Option<Vec<String>>,
 }
 
 impl<S: Site> Side<S> {
     /// `mirror` must have been read under the lock.
     pub fn new(site: S, mirror: Mirror) -> Side<S> {
-        Side { site, mirror, rules: Rules::ALL, is_open: false }
+        Side { site, mirror, rules: Rules::ALL, offered: None }
     }
 
     /// Changes and saves the record.
@@ -164,8 +183,12 @@ impl<S: Site> Side<S> {
     }
 
     pub(crate) fn take_point(&mut self) -> Result<Point, S::Error> {
+        self.take_point_of(&self.mirror.volumes.clone())
+    }
+
+    pub(crate) fn take_point_of(&mut self, members: &[String]) -> Result<Point, S::Error> {
         let point = Point { id: self.site.random()?, time: self.site.now() };
-        self.site.take(&self.mirror.volumes, point).map(|()| point)
+        self.site.take(members, point).map(|()| point)
     }
 
     pub(crate) fn prune(

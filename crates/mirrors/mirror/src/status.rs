@@ -55,6 +55,9 @@ pub struct Attempt {
     /// In a copy: a promotion has begun, and neither it nor a later transfer or failback has been completed.
     #[serde(rename = "promoting", skip_serializing_if = "std::ops::Not::not")]
     pub is_promoting: bool,
+    /// In a copy: why a guest could not use the last complete point as it uses the primary's volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub defect: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,8 +108,15 @@ impl Status {
         self.is_promoting() && !self.is_running
     }
 
+    pub fn defect(&self) -> Option<&str> {
+        self.attempt.defect.as_deref().filter(|_| self.mirror.role == Role::Copy)
+    }
+
     pub fn is_failing(&self) -> bool {
-        self.failure().is_some() || self.has_interrupted_promotion() || self.faulty_volume.is_some()
+        self.failure().is_some()
+            || self.defect().is_some()
+            || self.has_interrupted_promotion()
+            || self.faulty_volume.is_some()
     }
 
     /// Whether a whole interval has been missed. A first transfer may take any time while it is running.
@@ -140,6 +150,9 @@ impl Status {
             (Role::Copy, _) => return None,
             (Role::Primary, _) if mirror.is_paused => return None,
             (_, Some(failed)) => TURNS.retry_time(1, failed, failed.saturating_add(interval), self.now),
+            (Role::Primary, None) if !mirror.joining.is_empty() => {
+                attempt.ended.and_then(|time| TURNS.credible(time, self.now)).unwrap_or(0)
+            }
             (Role::Primary, None) if mirror.pending.is_none() && !attempt.is_due => {
                 let complete = mirror.complete.and_then(|point| TURNS.credible(point.time, self.now));
                 complete.map_or(0, |time| time.saturating_add(interval))

@@ -4,7 +4,7 @@ mod peer;
 
 use super::backup::{Output, start_in_background};
 use crate::observer::Terminal;
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use manage::mirrors::{Change, Health, Mirrors, Outcome, Role, Settings, Status};
 use manage::snapshots::{interval_text, parse_interval};
 use manage::volumes::parse_bandwidth;
@@ -115,17 +115,31 @@ The copies get the same names. The first transfer runs in the background, and `m
         /// Show only this mirror.
         mirror: Option<String>,
     },
-    /// Change the interval or the rate, in the primary cluster.
-    #[command(after_help = "Example:\n  pstorage -c east mirror set db --every 5m --rate 0")]
+    /// Change the interval, the rate or the volumes, in the primary cluster.
+    #[command(after_help = "Examples:
+  pstorage -c east mirror set db --every 5m --rate 0
+  pstorage -c east mirror set db --add db-index --remove db-scratch
+
+An added volume is sent in the background, between the transfers of the others. The copy of a removed volume stays in the peer as an
+ordinary volume.")]
     Set {
         #[command(flatten)]
         selection: Selection,
         /// The interval, such as 30s, 1m or 1h.
-        #[arg(long, value_name = "INTERVAL", value_parser = parse_interval, required_unless_present = "rate")]
+        #[arg(long, value_name = "INTERVAL", value_parser = parse_interval, required_unless_present_any = ["rate", "add", "remove"])]
         every: Option<u64>,
         /// Most bytes per second to send, or 0 for no limit.
         #[arg(long, value_name = "BYTES", value_parser = parse_bandwidth)]
         rate: Option<u64>,
+        /// Add a volume to the mirror.
+        #[arg(long, value_name = "VOLUME", conflicts_with = "all")]
+        add: Vec<String>,
+        /// Remove a volume from the mirror.
+        #[arg(long, value_name = "VOLUME", conflicts_with = "all")]
+        remove: Vec<String>,
+        /// Do not ask if the peer lacks the space for the added volumes.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Send the changes now, and wait until the copy has them.
     #[command(
@@ -286,7 +300,12 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
                 );
             }
         }
-        Command::Set { selection, every, rate } => {
+        Command::Set { selection, every, rate, add, remove, yes } => {
+            if !add.is_empty() || !remove.is_empty() {
+                let [name] = &selection.names[..] else { bail!("a volume belongs to one mirror; name only that one") };
+                let cluster = Terminal::default().quiet(a.quiet).assuming_yes(*yes).manage(&at);
+                cluster.mirrors().change_volumes(name, add, remove)?;
+            }
             set(selection, Change { interval: *every, rate: *rate, is_paused: None }, "Changed")?
         }
         Command::Pause(selection) => set(selection, Change { is_paused: Some(true), ..Change::default() }, "Paused")?,

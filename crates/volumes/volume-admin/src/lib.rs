@@ -11,6 +11,7 @@ pub mod entries;
 #[cfg(test)]
 mod fixtures;
 mod identity;
+pub mod properties;
 pub mod recover;
 pub mod snapshots;
 pub mod volumes;

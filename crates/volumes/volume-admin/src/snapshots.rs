@@ -210,6 +210,12 @@ pub fn check_no_snapshots(engines: Engines, link: &mut Link, file: &VolumeFile, 
 /// Fails if a volume's file cannot be changed directly, because snapshots or a base depend on it. The snapshots of backups do
 /// not count; the caller removes them with [`volumes::backups::delete_bases`].
 pub fn check_plain(engines: Engines, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
+    check_replaceable(engines, link, file, action)?;
+    mirrored::check_no_base(link, file, action)
+}
+
+/// Like [`check_plain`], but the snapshots of the volume's mirror do not count either.
+pub(crate) fn check_replaceable(engines: Engines, link: &mut Link, file: &VolumeFile, action: &str) -> Result<()> {
     let name = &file.name;
     let marks = volumes::marks(link, file.ino)?;
     let listing = native::list(link, file.ino)?;
@@ -219,8 +225,7 @@ pub fn check_plain(engines: Engines, link: &mut Link, file: &VolumeFile, action:
         "cannot {action} volume `{name}`: it is a clone; run `pstorage volume flatten {name}` first"
     );
     mirrored::check_not_copy(link, file, action)?;
-    mirrored::check_no_base(link, file, action)?;
-    if !volumes::backups::has_only_bases(link, file.ino)? {
+    if !volumes::backups::has_only_internal_snapshots(link, file.ino)? {
         check_no_snapshots(engines, link, file, action)?;
     }
     ensure_as!(

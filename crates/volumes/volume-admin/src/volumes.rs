@@ -248,6 +248,10 @@ pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> 
     volume::check_name(new_name)?;
     // Clones find their base by its inode. Gateways of earlier releases count as readers of the snapshot instead.
     lock_against_users(link, file, 0..BASE_READER_BYTE, "rename").map_err(|e| name_clones(link, file, e))?;
+    rename_unchecked(link, file, new_name)
+}
+
+pub(crate) fn rename_unchecked(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> {
     let parent = create_directory(link, DIRECTORY)?;
     let mode = RenameMode::NoReplace;
     let name = file.name.clone().into();

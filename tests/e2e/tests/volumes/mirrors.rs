@@ -38,7 +38,7 @@ pub fn content(c: &ManualCluster, names: &str) -> Result<String> {
     ))
 }
 
-fn wait_for(c: &ManualCluster, what: &str, is_reached: impl Fn(&Value) -> bool) -> Result<Value> {
+pub fn wait_for(c: &ManualCluster, what: &str, is_reached: impl Fn(&Value) -> bool) -> Result<Value> {
     let mut shown = Value::Null;
     let waited = wait_until(what, TIMEOUT, || {
         shown = c.json("mirror status m").unwrap_or_default()["mirrors"][0].take();
@@ -49,7 +49,7 @@ fn wait_for(c: &ManualCluster, what: &str, is_reached: impl Fn(&Value) -> bool) 
 }
 
 /// Returns the bytes that were sent.
-fn sync(c: &ManualCluster) -> Result<usize> {
+pub fn sync(c: &ManualCluster) -> Result<usize> {
     Ok(c.json("mirror sync m")?["mirrors"][0]["last_transfer"]["sent"].as_u64().context("no count")? as usize)
 }
 
@@ -58,7 +58,7 @@ fn fail_back(c: &ManualCluster) -> Result<String> {
     Ok(c.json("mirror failback m")?["mirrors"][0]["preserved"].as_str().context("no snapshot")?.into())
 }
 
-fn wait_until_used(c: &ManualCluster, volume: &str, bytes: usize) -> Result<()> {
+pub fn wait_until_used(c: &ManualCluster, volume: &str, bytes: usize) -> Result<()> {
     wait_until("a part of the stream", TIMEOUT, || crate::used(c, volume).ok().flatten() >= Some(bytes as u64))?;
     Ok(())
 }
@@ -80,7 +80,7 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     east.ok("mirror add v1 v2 --name m --every 365d")?;
     east.refused("mirror add v2", "belongs to mirror `m`")?;
     wait_for(&east, "the first copy", |shown| shown["state"] == "ok")?;
-    east.refused("volume import v2 etc/encryption-keys/default --yes", "it is mirrored")?;
+    east.refused("volume resize v2 --size 1M --shrink --yes", "it is mirrored")?;
     let copies = summaries(&start_web(&mut west)?)?;
     assert_eq!(["v1", "vx"].map(|name| copies[name]["mirror"].as_str()), [Some("m"), None]);
 
@@ -127,7 +127,6 @@ fn a_copy_follows_its_source_and_only_a_switch_makes_it_writable() -> Result<()>
     let last = content(&west, "v1 v2")?;
 
     west.sh("pstorage config set volume.keep_deleted=1d; pstorage volume delete v2; pstorage volume rename v1 moved")?;
-    west.refused("mirror sync m", "has been deleted or renamed")?;
     east.ok("mirror peer remove west")?;
     west.refused("mirror sync m", "peer `east`")?;
     west.sh("pstorage mirror remove m; pstorage volume undelete v2")?;

@@ -59,7 +59,7 @@ async function add() {
   };
 }
 
-function buttons({ name, role, state, peer, paused, interval, rate, last_complete: complete }) {
+function buttons({ name, role, state, peer, volumes, joining, paused, interval, rate, last_complete: complete }) {
   const route = path`mirrors/${name}`;
   const step = (verb, word, rest) => {
     const usual = {
@@ -122,9 +122,24 @@ function buttons({ name, role, state, peer, paused, interval, rate, last_complet
     command: values => ["mirror set", name, "--every", values.interval, "--rate", values.rate ?? 0],
     done: `Changed mirror ${name}.`,
   });
+  const members = [...volumes, ...joining];
+  const lacking = (all, others, flag) => all.filter(volume => !others.includes(volume)).flatMap(volume => [flag, volume]);
+  const changeVolumes = step("Volumes", "set", {
+    text: `Only the added volumes are sent. The copy of a removed one stays in ${peer} as an ordinary volume.`,
+    fields: [{ name: "volumes", label: "Volumes", value: members.join(" "), hint: "Separated by spaces." }],
+    verb: "Change",
+    request: values => ["PATCH", route, { volumes: parseList(values.volumes) }],
+    command: values => [
+      "mirror set",
+      name,
+      lacking(parseList(values.volumes), members, "--add"),
+      lacking(members, parseList(values.volumes), "--remove"),
+    ],
+    done: `Changed the volumes of mirror ${name}.`,
+  });
   const verb = paused ? "Resume" : "Pause";
   const pause = step(verb, verb.toLowerCase(), { request: () => ["PATCH", route, { paused: !paused }], done: `${verb}d mirror ${name}.` });
-  return [step("Send now", "sync"), menu(`mirror ${name}`, change, pause, switchOver, remove)];
+  return [step("Send now", "sync"), menu(`mirror ${name}`, change, changeVolumes, pause, switchOver, remove)];
 }
 
 const COLUMNS = [

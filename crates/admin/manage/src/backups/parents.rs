@@ -64,10 +64,18 @@ impl Backups<'_> {
         Ok(())
     }
 
-    fn restore_child(&self, target: &Target, path: &str, backup: &Backup, destination: &str) -> Result<Restored> {
+    pub(super) fn restore_child(
+        &self,
+        target: &Target,
+        path: &str,
+        backup: &Backup,
+        destination: &str,
+    ) -> Result<Restored> {
         let found = target.open_path_in(backup.clone(), path.into())?;
         let (above, _) = destination.rsplit_once('/').unwrap_or_default();
-        self.0.with_link(|link| transfer::mkdir(link, above, true))?;
+        if !above.is_empty() {
+            self.0.with_link(|link| transfer::mkdir(link, above, true))?;
+        }
         self.restore_path(&found, destination)
     }
 }

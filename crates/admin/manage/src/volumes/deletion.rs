@@ -112,14 +112,16 @@ impl Volumes<'_> {
             if period.is_none() && options.require_kept {
                 accept_loss(format!("volume `{name}` would not be kept; see the setting `volume.keep_deleted`"))?;
             }
-            if period.is_some() && keep(link, &volume, with_snapshots, &accept_loss)? {
-                return Ok(Deleted { volume, kept_for: period });
-            }
+            // A scoped key may not list the mirrors.
+            let effect = mirror_service::effect_of_deletion(link, &volume).unwrap_or_default();
+            let is_kept = period.is_some() && keep(link, &volume, with_snapshots, &accept_loss)?;
             match with_snapshots {
+                _ if is_kept => {}
                 true => delete_volume(ENGINES, link, &volume, &check_unused)?,
                 false => volumes::delete(ENGINES, link, &volume)?,
             }
-            Ok(Deleted { volume, kept_for: None })
+            effect.inspect(|effect| self.0.observer().warn(effect));
+            Ok(Deleted { volume, kept_for: period.filter(|_| is_kept) })
         })
     }
 
@@ -195,8 +197,13 @@ impl Volumes<'_> {
             if let Err(e) = serial_number::make_unique(link, new_name, self.0.observer()) {
                 self.0.observer().warn(&format!("the volume may have the serial number of a restored one: {e:#}"));
             }
-            if let Err(e) = mirror_service::release_if_orphaned(link, new_name) {
-                self.0.observer().warn(&format!("the volume may still have the snapshot of a removed mirror: {e:#}"));
+            match mirror_service::release_if_orphaned(link, new_name) {
+                Ok(false) => {}
+                Ok(true) => self.0.observer().warn(&format!("volume `{new_name}` no longer belongs to a mirror")),
+                Err(e) => self
+                    .0
+                    .observer()
+                    .warn(&format!("the volume may still have the snapshot of a removed mirror: {e:#}")),
             }
             Ok(())
         })?;

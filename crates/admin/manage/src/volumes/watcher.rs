@@ -113,8 +113,9 @@ fn list(leader: &mut Connection) -> anyhow::Result<Vec<ListedVolume>> {
         ScheduleListing::decode(&leader.backup_schedules()?.context(LEADER_CHANGED)?);
     overdue.retain(|schedule| matches!(schedule.health(now), Health::Overdue(_)));
     let mirrors = mirrors::Listing::decode(&leader.mirrors(&[])?.context(LEADER_CHANGED)?).mirrors;
-    let mirrors =
-        BTreeMap::from_iter(mirrors.iter().flat_map(|m| m.mirror.volumes.iter().map(|volume| (volume, &m.name))));
+    let mirrors = BTreeMap::from_iter(mirrors.iter().flat_map(|mirrors::Status { name, mirror, .. }| {
+        mirror.all_members().map(move |member| (mirror.name_of(member).to_owned(), name))
+    }));
     let describe = |summary: VolumeSummary| {
         let (name, own) = (text(&summary.name), statuses.volumes.get(&summary.ino));
         ListedVolume {

@@ -46,7 +46,11 @@ pub(super) fn find(cluster: &Cluster, name: &str) -> Result<BackupTarget, Error>
     found.ok_or_else(|| Error::not_found(format!("backup target `{name}` does not exist")))
 }
 
-fn with_open<T>(cluster: &Cluster, name: &str, work: impl FnOnce(Target) -> Result<T, Error>) -> Result<T, Error> {
+pub(super) fn with_open<T>(
+    cluster: &Cluster,
+    name: &str,
+    work: impl FnOnce(Target) -> Result<T, Error>,
+) -> Result<T, Error> {
     work(cluster.backups().targets().open_shared(name, None)?)
 }
 

@@ -26,6 +26,8 @@ pub struct Mirror {
     role: &'static str,
     peer: String,
     volumes: Vec<String>,
+    /// The added volumes that are being sent for the first time. They are not yet part of the copy.
+    joining: Vec<String>,
     /// In seconds.
     interval: u64,
     rate: Option<u64>,
@@ -86,8 +88,9 @@ pub fn describe(status: &Status) -> Mirror {
     Mirror {
         name: status.name.clone(),
         role: role(status),
+        volumes: mirror.names_of(&mirror.volumes),
+        joining: mirror.names_of(&mirror.joining),
         peer: mirror.peer,
-        volumes: mirror.volumes,
         interval: mirror.settings.interval,
         rate: mirror.settings.rate,
         paused: mirror.is_paused,
@@ -132,7 +135,7 @@ pub fn add(call: Call, Body(new): Body<NewMirror>) -> Result<Created<Mirror>, Er
         (texts(new.volumes), Settings { interval: new.interval.get(), rate: new.rate.map(Int::get) });
     volumes.sort();
     let is_same = |Status { mirror, .. }: &&Status| {
-        (&mirror.volumes, &mirror.peer, mirror.settings) == (&volumes, &new.peer.0, settings)
+        (&mirror.names_of(&mirror.volumes), &mirror.peer, mirror.settings) == (&volumes, &new.peer.0, settings)
     };
     if let Some(existing) = call.cluster.mirrors().list()?.get(&new.name).ok().filter(is_same) {
         return Ok(Created { value: describe(existing), is_new: false });
@@ -150,10 +153,18 @@ pub struct MirrorChange {
     /// The most bytes per second to send, or 0 for no limit.
     rate: Option<Int<0, { 1 << 50 }>>,
     paused: Option<bool>,
+    /// All volumes that it is to have. The copy of a removed one becomes an ordinary volume of the peer.
+    volumes: Option<Vec<VolumeName>>,
 }
 
 pub fn change(call: Call, (Path(at), Body(new)): (Path<InMirror>, Body<MirrorChange>)) -> Result<Json<Mirror>, Error> {
     let change = Change { interval: new.interval.map(Int::get), rate: new.rate.map(Int::get), is_paused: new.paused };
+    if let Some(wanted) = new.volumes.map(texts) {
+        let mirror = call.cluster.mirrors().list()?.get(&at.mirror)?.mirror.clone();
+        let present = mirror.all_members().map(|member| mirror.name_of(member).to_owned());
+        let removed = Vec::from_iter(present.filter(|name| !wanted.contains(name)));
+        call.cluster.mirrors().change_volumes(&at.mirror, &wanted, &removed)?;
+    }
     Ok(Json(describe(&call.cluster.mirrors().set(&at.mirror, change)?.status)))
 }
 

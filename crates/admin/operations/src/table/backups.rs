@@ -39,6 +39,10 @@ pub fn add(all: &mut Vec<Operation>) {
         "POST /backup-targets/{target}/backups/{backup}/restore-path", restore_backup_path, UNSCOPED, backups::restore_path,
             ["backup restore"], acts("Restore `{path}` from backup {backup}"),
             "Restore a directory of a backup, or anything below one, to a new path. That path appears only once it is complete.";
+        "POST /backup-targets/{target}/restore", restore_backups, UNSCOPED, backups::restore_several,
+            ["backup restore"], acts("Restore volumes and directories from backup target `{target}`"),
+            "Restore several volumes and directories from their newest backups. A group comes from one instant. What exists is \
+            left alone, so repeating it continues. The `results` name what it has restored.";
         "POST /backup-targets/{target}/verify", verify_backups, UNSCOPED, backup_maintenance::verify,
             ["backup verify"], acts("Verify backup target `{target}`"),
             "Check that all backups in a target can be restored. If it finds damage, the operation fails, and its \

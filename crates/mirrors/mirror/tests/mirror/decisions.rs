@@ -20,7 +20,10 @@ fn a_peer_reaches_only_its_own_mirrors_and_its_scope() {
     assert_eq!(admit("east", offer()), Ok(None));
     assert_eq!(admit("north", offer()), Err(Refusal::NameTaken));
     assert_eq!(admit("east", Offer { id: 7, ..offer() }), Err(Refusal::NameTaken));
-    assert_eq!(admit("east", Offer { volumes: vec!["b".into()], ..offer() }), Err(Refusal::NameTaken));
+    for volumes in [&[][..], &["a", "a~01"], &["b", "a"], &["a+/"], &["+01"]] {
+        let volumes = volumes.iter().map(|name| name.to_string()).collect();
+        assert_eq!(admit("east", Offer { volumes, ..offer() }), Err(Refusal::InvalidVolumes));
+    }
     assert_eq!(
         copy().admit("east", &Request::Commit(Point { id: 1, time: 1 }), 0, Rules::ALL),
         Err(Refusal::Unexpected)
@@ -68,6 +71,10 @@ fn the_encodings_do_not_change() {
             &[2, 1, b'm', 3, 1, 2, 1, 1, b'a', 60, 1, 9, 3, 4, 5],
         ),
         (Frame::Reply(Reply::Opened(vec![volume])), &[3, 0, 1, 1, 0, 0, 1, 5, 6, 1, 1, 7, 0, 8]),
+        (
+            request(Request::OpenWithJoining { offer: offer(), joining: vec!["b".into()] }),
+            &[2, 1, b'm', 4, 1, 2, 1, 1, b'a', 60, 1, 9, 1, 1, b'b'],
+        ),
         (Frame::Reply(Reply::Done), &[3, 1]),
         (Frame::Refused(Refusal::Unexpected), &[4, 14]),
         (Frame::Failed("x".into()), &[5, 1, b'x']),

@@ -1,8 +1,11 @@
 //! A session in a model cluster. Before each of its steps, it may crash, guests may write, and other commands may run.
 
-use crate::world::{Blocks, Cluster, Disk, Violation, World};
-use mirror::{Found, Mirror, Partial, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Transfer, Volume};
+use crate::world::{Blocks, Cluster, Disk, VOLUMES, Violation, World};
+use mirror::{
+    Found, Mirror, Partial, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Transfer, Volume, member,
+};
 use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub struct Failed;
@@ -77,8 +80,8 @@ impl<'a> Session<'a> {
         if self.is_hit(40) {
             return Err(Failed);
         }
-        if let (Request::Open(offer), record @ None) =
-            (request, &mut self.world.borrow_mut().clusters[1 - self.side].record)
+        if let (Some((offer, _)), record @ None) =
+            (request.opening(), &mut self.world.borrow_mut().clusters[1 - self.side].record)
         {
             *record = Some(offer.new_copy("peer", &["*".into()], 0, 0)?);
         }
@@ -108,13 +111,13 @@ impl Site for Session<'_> {
     fn save(&mut self, mirror: &Mirror) -> Result<(), Failed> {
         let old = self.step()?.record.replace(mirror.clone()).unwrap();
         if mirror.is_primary() && !old.is_primary() {
-            self.world.borrow_mut().on_promoted(self.side);
+            self.world.borrow_mut().on_promoted(self.side, &old);
         } else if let Some(point) =
             mirror.complete.filter(|_| old.role == Role::Copy && mirror.complete != old.complete)
         {
             let at =
                 |disk: &Disk| disk.snapshots.iter().find(|(uuid, _)| Snapshot::point_of(*uuid) == point.id)?.1.clone();
-            let content = self.cluster().disks.values().filter_map(at).collect();
+            let content = self.cluster().permanent_disks().filter_map(at).collect();
             self.world.borrow_mut().on_delivered(self.side, content);
         }
         Ok(())
@@ -151,12 +154,16 @@ impl Site for Session<'_> {
             let disk = cluster.disks.get_mut(name).unwrap();
             disk.snapshots.push((Snapshot::uuid_in(point.id, index), Some(disk.blocks.clone())));
         }
+        let members = cluster.members(volumes);
+        drop(cluster);
+        self.world.borrow_mut().points.insert(point.id, members);
         Ok(())
     }
 
     fn preserve(&mut self, volumes: &[String]) -> Result<(), Failed> {
         let cluster = &mut *self.step()?;
-        cluster.preserved.insert(volumes.iter().map(|name| cluster.disks[name].blocks.clone()).collect());
+        let permanent = volumes.iter().filter(|name| VOLUMES.contains(&name.as_str()));
+        cluster.preserved.insert(permanent.map(|name| cluster.disks[name].blocks.clone()).collect());
         Ok(())
     }
 
@@ -200,11 +207,40 @@ impl Site for Session<'_> {
         let blocks =
             disk.snapshot(transfer.snapshot).unwrap().into_iter().zip(base.into_iter().chain(std::iter::repeat(0)));
         let mut world = self.world.borrow_mut();
-        let may_be_full = world.delivered.is_empty() || world.allows_restores;
+        let may_be_full = world.delivered.is_empty() || world.allows_restores || !member::is_original(&transfer.volume);
         world.require(transfer.base.is_some() || may_be_full, Violation::FullTransfer);
         world.count(if transfer.offset > 0 { "resumed stream" } else { "stream" });
         drop(world);
         self.deliver(&Request::Transfer(transfer), blocks.map(|(new, old)| (new != old).then_some(new)).collect())
             .map(drop)
+    }
+
+    fn send_until_due(&mut self, transfer: Transfer) -> Result<bool, Failed> {
+        if self.is_hit(2) {
+            self.receiver = None;
+            return Ok(false);
+        }
+        self.send(transfer).map(|()| true)
+    }
+
+    fn is_in_scope(&self, _: &str) -> bool {
+        true
+    }
+
+    fn member_in_slot(&mut self, name: &str) -> Result<Option<String>, Failed> {
+        Ok(self.step()?.disks.keys().find(|own| member::slot(own) == member::slot(name)).cloned())
+    }
+
+    fn source_names(&mut self) -> Result<BTreeMap<String, String>, Failed> {
+        Ok(BTreeMap::new())
+    }
+
+    fn rename_copies(&mut self) -> Result<(), Failed> {
+        Ok(())
+    }
+
+    fn dismiss(&mut self, name: &str) -> Result<(), Failed> {
+        self.step()?.disks.remove(name);
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use mirror::{Mirror, Partial, Rules, Settings};
 use std::collections::{BTreeMap, BTreeSet};
 use types::rng::Rng;
 
+/// The members that are never removed. Others are *extra*.
 pub const VOLUMES: [&str; 3] = ["a", "b", "c"];
 
 /// Each block has the number of its last write, or 0.
@@ -23,6 +24,8 @@ pub enum Violation {
     FullTransfer,
     /// The clusters do not converge once the faults have ended.
     Stuck,
+    /// A promoted cluster has other members than its recovery point had, or an extra one has other content.
+    OtherMembers,
 }
 
 #[derive(Clone, Default)]
@@ -58,7 +61,17 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn content(&self) -> Content {
-        self.disks.values().map(|disk| disk.blocks.clone()).collect()
+        self.permanent_disks().map(|disk| disk.blocks.clone()).collect()
+    }
+
+    pub fn permanent_disks(&self) -> impl Iterator<Item = &Disk> {
+        VOLUMES.iter().filter_map(|name| self.disks.get(*name))
+    }
+
+    /// Returns the blocks of each member that exists and is complete.
+    pub fn members(&self, names: &[String]) -> BTreeMap<String, Blocks> {
+        let complete = |name: &String| self.disks.get(name).filter(|disk| !disk.is_incomplete);
+        names.iter().filter_map(|name| Some((name.clone(), complete(name)?.blocks.clone()))).collect()
     }
 }
 
@@ -76,6 +89,10 @@ pub struct World {
     /// Every content that a primary has had, with the one before it.
     instants: BTreeMap<Content, Option<Content>>,
     pub delivered: BTreeSet<Content>,
+    /// The members of each point, with their blocks.
+    pub points: BTreeMap<u64, BTreeMap<String, Blocks>>,
+    /// The members that an operator has removed or deleted. A point that was under way is completed without them.
+    pub removed: BTreeSet<String>,
     writes: u32,
 }
 
@@ -99,6 +116,8 @@ impl World {
             violation: None,
             counts: BTreeMap::new(),
             delivered: BTreeSet::new(),
+            points: BTreeMap::new(),
+            removed: BTreeSet::new(),
             writes: 0,
         }
     }
@@ -113,9 +132,15 @@ impl World {
 
     /// A guest discards, writes and sometimes grows any volume that lets it, whatever the role of its cluster is.
     pub fn write(&mut self) {
-        let has_copy = self.clusters.iter().any(|cluster| cluster.disks.values().all(|disk| disk.is_read_only));
+        let has_copy = self.clusters.iter().any(|cluster| cluster.permanent_disks().all(|disk| disk.is_read_only));
         self.require(has_copy || self.allows_force, Violation::TwoWriters);
         let cluster = &mut self.clusters[self.rng.index(2)];
+        for (_, extra) in cluster.disks.iter_mut().filter(|(name, _)| !VOLUMES.contains(&name.as_str())) {
+            if !extra.is_read_only {
+                let index = self.rng.index(extra.blocks.len());
+                extra.blocks[index] = self.writes;
+            }
+        }
         let before = cluster.content();
         let Some(Disk { blocks, is_read_only: false, .. }) = cluster.disks.get_mut(*self.rng.pick(&VOLUMES)) else {
             return;
@@ -163,10 +188,16 @@ impl World {
         self.require(holds, Violation::LostWrites);
     }
 
-    pub fn on_promoted(&mut self, side: usize) {
+    /// `old` is the record from before the promotion.
+    pub fn on_promoted(&mut self, side: usize, old: &Mirror) {
         let cluster = &self.clusters[side];
-        let is_usable = cluster.disks.values().all(|disk| !disk.is_incomplete);
+        let is_usable = cluster.permanent_disks().all(|disk| !disk.is_incomplete);
+        let members = cluster.members(&old.volumes);
         self.require(is_usable && self.instants.contains_key(&cluster.content()), Violation::NoInstant);
+        if let Some(mut expected) = old.recovery_point().and_then(|point| self.points.get(&point.id)).cloned() {
+            expected.retain(|name, _| old.volumes.contains(name) || !self.removed.contains(name));
+            self.require(self.allows_restores || expected == members, Violation::OtherMembers);
+        }
     }
 
     /// A new complete copy must include the writes of the content that it replaces, unless that is preserved.

@@ -1,4 +1,7 @@
-//! `backup restore` and `backup serve`: the commands that read one volume or path of a backup.
+//! `backup restore` and `backup serve`: the commands that read the volumes and paths of backups.
+
+mod definitions;
+mod several;
 
 use super::{FilterChoice, Output, TargetChoice, backup_json, time_of};
 use crate::observer::Terminal;
@@ -8,7 +11,7 @@ use manage::backups::{
     Backup, Losses, OnDamage, RestoreOptions, RestoredChild, Target, VolumeBackup, is_path, short_id,
 };
 use manage::volumes::parse_bandwidth;
-use manage::{Cluster, ClusterSpec};
+use manage::{Cluster, ClusterSpec, Observer};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,12 +43,15 @@ fn describe(found: &VolumeBackup) -> String {
     format!("`{}` from backup {} of {}", found.name, short_id(found.backup.id), time_of(&found.backup))
 }
 
-/// Restore a volume or directory into any cluster, or a volume to an image file.
+/// Restore volumes and directories into any cluster, or a volume to an image file.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl backup restore vm1
   pstorage -c mycl backup restore vm1 --backup 4f1c09ab --as vm1-monday --replicas 2:1
   pstorage -c mycl backup restore vm1 --from-cluster east
+  pstorage -c mycl backup restore db-data --group
+  pstorage -c mycl backup restore 'vm-*' --suffix restored
+  pstorage -c mycl backup restore --all --definitions --dry-run
   pstorage -c mycl backup restore /staff --as /staff-restored
   pstorage -c mycl backup restore /staff/ann/report.txt --backup 4f1c09ab
   pstorage backup restore vm1 --to-file vm1.img
@@ -53,6 +59,9 @@ fn describe(found: &VolumeBackup) -> String {
 
 Nothing is overwritten, and the volume or file appears only once it is complete. The volume gets the settings that it had, unless you
 give others. An encrypted volume stays encrypted. Its image file is plain text, so --to-file needs the encryption key.
+
+With several names, a pattern, --group or --all, the command first shows its plan. Volumes that were backed up together come from one
+instant, and what exists is left alone.
 
 A path can name a directory that was backed up, or anything below one. The parent of its destination must exist. If only
 directories below the path have backups, each is restored from its newest one.
@@ -62,11 +71,17 @@ If a restore is killed or loses its target, repeat the command. It continues wit
 A restore stops at the space that is reserved for guests. On a terminal, it waits there until you make room. Otherwise, and with
 --yes, it fails and removes what it has written.")]
 pub struct Restore {
-    /// The name that the volume had when it was backed up, or a path that starts with `/`.
-    #[arg(required_unless_present = "metadata")]
-    volume: Option<String>,
+    /// The name that the volume had when it was backed up, or a path that starts with `/`. In a name, `*` stands for any text.
+    #[arg(value_name = "VOLUME", required_unless_present_any = ["metadata", "all", "definitions"])]
+    names: Vec<String>,
+    #[command(flatten)]
+    several: several::Several,
+    /// Also restore the schedules, quotas, iSCSI targets, shares and HA resources, from the newest backup of the metadata or from
+    /// this file. Services and backup schedules stay stopped.
+    #[arg(long, value_name = "FILE", require_equals = true, conflicts_with_all = ["metadata", "suffix"])]
+    definitions: Option<Option<PathBuf>>,
     /// Fetch the cluster's metadata instead of a volume, for `pstorage metadata restore`.
-    #[arg(long, conflicts_with = "volume", requires = "to_file")]
+    #[arg(long, conflicts_with = "names", requires = "to_file")]
     metadata: bool,
     #[command(flatten)]
     selection: Selection,
@@ -98,7 +113,11 @@ pub struct Restore {
 pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<()> {
     let observer = Arc::new(Terminal::default().quiet(a.quiet).assuming_yes(a.settings.yes));
     let settings = a.settings.parse()?;
-    let (volume, id) = (a.volume.as_deref().unwrap_or_default(), a.selection.backup.as_deref());
+    let (volume, id) = (a.names.first().map_or("", String::as_str), a.selection.backup.as_deref());
+    ensure!(
+        !a.is_for_several() || a.new_name.is_none() && a.to_file.is_none() && !a.discard,
+        "--as, --to-file and --discard take one name and no plan; to give several volumes other names, use --suffix"
+    );
     if a.discard {
         let volume = a.new_name.as_deref().unwrap_or(volume);
         ensure!(
@@ -114,6 +133,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         target.set_restore_options(RestoreOptions {
             patience: a.retry_for.unwrap_or(RestoreOptions::default().patience),
             on_damage: if a.salvage { OnDamage::Continue } else { OnDamage::Fail },
+            is_one_of_several: a.is_for_several(),
         });
         anyhow::Ok(target)
     };
@@ -133,6 +153,31 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         return losses.check_none(&format!("`{}`", path.display()));
     }
     at.name()?;
+    if a.is_for_several() {
+        let cluster = Cluster::new(at.clone()).with_observer(observer.clone());
+        // A backup without metadata is reported before hours of restoring.
+        let saved =
+            a.definitions.as_ref().map(|file| definitions::open(file.as_deref(), open, &*observer)).transpose()?;
+        let (mut json, mut result) = match a.several.all || !a.names.is_empty() {
+            true => several::restore(a, (&cluster, &*observer), &mut open()?, &settings, output)?,
+            false => (json!({}), Ok(())),
+        };
+        // A quota could keep the rest of the data out.
+        if let Some(saved) = saved.filter(|_| result.is_ok()) {
+            let restored = cluster.restore_definitions(&saved, a.several.dry_run)?;
+            json["definitions"] = definitions::to_json(&restored);
+            if !output.is_json {
+                definitions::print(&restored, &*observer);
+            }
+            result = manage::definitions::check_complete(&restored).map_err(Into::into);
+        } else if a.definitions.is_some() {
+            observer.note(
+                "the definitions follow once the data is complete; to restore only them, give --definitions alone",
+            );
+        }
+        output.lines(json, []);
+        return result;
+    }
     if is_path(volume) {
         ensure!(settings.is_empty(), "a directory or file gets the storage settings of its parent; leave them out");
         let (target, path) = (open()?, a.new_name.as_deref().unwrap_or(volume));

@@ -16,7 +16,7 @@ use crate::volumes::rewrite::{self, Progress, Rewrite};
 use crate::volumes::{self, VolumeFile, attachment, encryption};
 use anyhow::{Context, Result, bail};
 use client::LockAction;
-use session::error::HasSnapshots;
+use session::error::{ErrorKind, HasSnapshots, OrError};
 use session::link::Link;
 use session::observer::Observer;
 use session::{ensure_as, files};
@@ -66,40 +66,60 @@ pub fn recovery_points(link: &mut Link, ino: InodeId) -> Result<Vec<Snapshot>> {
     Ok(all.filter(|snapshot| !snapshot.is_deleted && is_mirror_snapshot(&snapshot.name)).collect())
 }
 
-/// Fails unless those of the volumes that are copies of the same mirror have the content of one recovery point.
-pub fn check_one_instant(engines: Engines, link: &mut Link, files: &[VolumeFile]) -> Result<()> {
-    let mut groups = BTreeMap::<InodeId, Vec<&VolumeFile>>::new();
-    for file in files {
-        if let Some(mirror) = volumes::marks(link, file.ino)?.mirror {
-            groups.entry(mirror).or_default().push(file);
-        }
-    }
-    for group in groups.values().filter(|group| group.len() > 1) {
-        ensure_as!(
-            Busy,
-            is_at_one_point(engines, link, group)?,
-            "volume `{}` and the other copies of its mirror are from different instants, because a transfer is under way; try \
-             again when `pstorage mirror status` shows that it has ended",
-            group[0].name
-        );
-    }
-    Ok(())
+/// Deletes a volume's [`recovery_points`]. A mirror's source is then sent whole.
+pub fn delete_recovery_points(link: &mut Link, ino: InodeId) -> Result<()> {
+    recovery_points(link, ino)?.iter().try_for_each(|point| native::operations::delete(link, ino, point))
 }
 
-fn is_at_one_point(engines: Engines, link: &mut Link, copies: &[&VolumeFile]) -> Result<bool> {
+/// For the copies among the volumes whose present content is not one instant of their primary, returns the newest snapshots
+/// that are.
+pub fn points_to_read(engines: Engines, link: &mut Link, files: &[VolumeFile]) -> Result<Vec<(VolumeFile, Snapshot)>> {
+    let mut groups = BTreeMap::<InodeId, Vec<VolumeFile>>::new();
+    for file in files {
+        if let Some(mirror) = volumes::marks(link, file.ino)?.mirror {
+            groups.entry(mirror).or_default().push(file.clone());
+        }
+    }
+    let mut chosen = Vec::new();
+    for copies in groups.into_values() {
+        let points = newest_common_point(link, &copies)?;
+        let group = Vec::from_iter(copies.into_iter().zip(points));
+        if !has_content_of_points(engines, link, &group)? {
+            chosen.extend(group);
+        }
+    }
+    Ok(chosen)
+}
+
+fn newest_common_point(link: &mut Link, copies: &[VolumeFile]) -> Result<Vec<Snapshot>> {
     let points = copies.iter().map(|copy| recovery_points(link, copy.ino)).collect::<Result<Vec<_>>>()?;
     let find = |own: &[Snapshot], name: &str| own.iter().find(|point| point.name == name).cloned();
     let in_all = |point: &Snapshot| points.iter().map(|own| find(own, &point.name)).collect::<Option<Vec<_>>>();
-    let Some(newest) = points[0].iter().rev().find_map(in_all) else { return Ok(false) };
-    for (copy, point) in copies.iter().zip(newest) {
+    points[0].iter().rev().find_map(in_all).or_error(ErrorKind::Busy, || {
+        let names = Vec::from_iter(copies.iter().map(|copy| copy.name.as_str())).join("`, `");
+        format!(
+            "the mirror has no complete recovery point of `{names}` yet; try again when `pstorage mirror status` shows that \
+             their first transfer has ended"
+        )
+    })
+}
+
+fn has_content_of_points(engines: Engines, link: &mut Link, group: &[(VolumeFile, Snapshot)]) -> Result<bool> {
+    for (copy, point) in group {
         if Rewrite::of(link, copy.ino)?.is_some()
             || copy.size != point.size
-            || !History::of(engines, link, copy)?.changes(link, (&point, None), 0)?.is_empty()
+            || !History::of(engines, link, copy)?.changes(link, (point, None), 0)?.is_empty()
         {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Renames a copy, also while it is being read.
+pub fn rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> Result<()> {
+    volume::check_name(new_name)?;
+    volumes::rename_unchecked(link, file, new_name)
 }
 
 /// Releases the locks that this session's commands have taken on a volume.

@@ -109,6 +109,15 @@ pub fn set_mode(link: &mut Link, file: &VolumeFile, mode: AccessMode) -> Result<
     })
 }
 
+/// Makes a mirror's copy exclusive, which has no writers. Returns false if the leader refuses.
+pub fn make_copy_exclusive(link: &mut Link, file: &VolumeFile) -> Result<bool> {
+    if query(link, file.ino)?.attachment.is_exclusive() {
+        return Ok(true);
+    }
+    let refusal = change(link, file.ino, &file.name, Change::SetMode(AccessMode::Exclusive))?.refusal;
+    allow_maintenance(link, file.ino).map(|()| refusal.is_none())
+}
+
 /// Returns the access mode of new volumes.
 pub(super) fn default_mode(link: &mut Link) -> Result<AccessMode> {
     let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {

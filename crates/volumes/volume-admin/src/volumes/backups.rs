@@ -85,20 +85,11 @@ pub(super) fn stop_scheduled(link: &mut Link, ino: InodeId) -> Result<()> {
     Ok(())
 }
 
-/// Whether the volume has snapshots, and all of them belong to its backups.
-pub fn has_only_bases(link: &mut Link, ino: InodeId) -> Result<bool> {
-    has_only(link, ino, is_backup_base)
-}
-
-/// Like [`has_only_bases`], but the snapshots may also belong to its mirror.
+/// Whether the volume has snapshots, and all of them belong to its backups or its mirror.
 pub fn has_only_internal_snapshots(link: &mut Link, ino: InodeId) -> Result<bool> {
-    has_only(link, ino, is_internal)
-}
-
-fn has_only(link: &mut Link, ino: InodeId, is_selected: fn(&str) -> bool) -> Result<bool> {
     let mut live = native::list(link, ino)?.snapshots;
     live.retain(|listed| !listed.snapshot.is_deleted);
-    Ok(!live.is_empty() && live.iter().all(|listed| is_selected(&listed.snapshot.name)))
+    Ok(!live.is_empty() && live.iter().all(|listed| is_internal(&listed.snapshot.name)))
 }
 
 /// Deletes the snapshots that backups have left, so that the next backup reads the whole volume. The caller has locked out the

@@ -1,6 +1,7 @@
 //! Replaces the whole content of a volume in one step, by renaming a new file over its file.
 
 use crate::Engines;
+use crate::properties::{Operation, Property};
 use crate::snapshots::{self, native};
 use crate::volumes::{self, VolumeFile, attachment};
 use anyhow::{Result, bail};
@@ -11,7 +12,7 @@ use types::InodeId;
 use volume::IDENTITY_XATTR;
 use wire::file_snapshots::{Change, Settings};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, XattrMode};
-use wire::volume::{BASE_XATTR, DIRECTORY, MARKS_XATTR, MIGRATION_XATTR_PREFIX, OPENER_XATTR, VolumeEvent};
+use wire::volume::{DIRECTORY, VolumeEvent};
 
 /// Returns the identity that the users of a volume see.
 pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
@@ -26,13 +27,14 @@ pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
 /// Locks a volume from [`volumes::get_for_change`] against gateways, and returns an empty file with its identity and
 /// attributes. The file has no name, and disappears with the session unless it is passed to [`commit`].
 pub fn prepare(engines: Engines, link: &mut Link, old: &VolumeFile) -> Result<VolumeFile> {
-    snapshots::check_plain(engines, link, old, "overwrite")?;
+    snapshots::check_replaceable(engines, link, old, "overwrite")?;
     // Reservations belong to the identity, so new content does not make them current.
     if let Some(fault) = volumes::marks(link, old.ino)?.restore_fault().filter(|fault| fault.has_reservations) {
         bail_as!(InUse, "cannot overwrite volume `{}`: {}", old.name, fault.explain(&old.name));
     }
     volumes::lock_detached(link, old, "overwrite")?;
     volumes::backups::delete_bases(link, old)?;
+    snapshots::mirrored::delete_recovery_points(link, old.ino)?;
     create_successor(link, old)
 }
 
@@ -53,11 +55,9 @@ pub fn create_successor(link: &mut Link, old: &VolumeFile) -> Result<VolumeFile>
         bail!("unexpected reply from the cluster: expected attribute names");
     };
     let mut attributes = vec![(IDENTITY_XATTR.into(), volume::encode_identity(identity(link, old.ino)?))];
-    // The marks, the base and the opener describe the old content.
     let is_copied =
-        |name: &Vec<u8>| [IDENTITY_XATTR, MARKS_XATTR, BASE_XATTR, OPENER_XATTR].iter().all(|n| n.as_bytes() != name);
-    let is_of_guest = |name: &Vec<u8>| name.starts_with(MIGRATION_XATTR_PREFIX.as_bytes());
-    for name in names.into_iter().filter(|name| is_copied(name) && !is_of_guest(name)) {
+        |name: &Vec<u8>| Property::of_attribute(name).is_none_or(|own| own.is_carried_by(Operation::Import));
+    for name in names.into_iter().filter(|name| is_copied(name) && name != IDENTITY_XATTR.as_bytes()) {
         if let MetaOutcome::Body(value) = link.meta(MetaOp::Getxattr { ino: old.ino, name: name.clone() })?? {
             attributes.push((name, value));
         }

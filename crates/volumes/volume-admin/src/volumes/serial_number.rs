@@ -9,10 +9,14 @@ use session::observer::Observer;
 use types::InodeId;
 use volume::IDENTITY_XATTR;
 
-/// Returns the name of another volume with this identity.
+/// Returns the name of another volume with this identity. A mirror's copy shares it with the copy that it is about to replace.
 fn other_holder(link: &mut Link, ino: InodeId, wanted: [u8; 16]) -> Result<Option<String>> {
+    let mirror = super::marks(link, ino)?.mirror;
     for other in super::all_volumes(&mut Leader::of(link)?)? {
-        if other.ino != ino && identity(link, other.ino)? == wanted {
+        if other.ino != ino
+            && identity(link, other.ino)? == wanted
+            && (mirror.is_none() || super::marks(link, other.ino)?.mirror != mirror)
+        {
             return Ok(Some(String::from_utf8_lossy(&other.name).into()));
         }
     }
@@ -30,16 +34,24 @@ fn warn(name: &str, holder: &str, observer: &dyn Observer) {
     ));
 }
 
-/// Gives the file of the volume `name` the identity of the volume that it stands in for, unless another volume has that.
-pub fn adopt(link: &mut Link, ino: InodeId, name: &str, original: [u8; 16], observer: &dyn Observer) -> Result<()> {
+/// Gives the file of the volume `name` the identity of the volume that it stands in for. If another volume has that identity,
+/// it warns, and returns the name of that volume.
+pub fn adopt(
+    link: &mut Link,
+    ino: InodeId,
+    name: &str,
+    original: [u8; 16],
+    observer: &dyn Observer,
+) -> Result<Option<String>> {
     if identity(link, ino)? == original {
-        return Ok(());
+        return Ok(None);
     }
-    match other_holder(link, ino, original)? {
-        Some(holder) => warn(name, &holder, observer),
+    let holder = other_holder(link, ino, original)?;
+    match &holder {
+        Some(holder) => warn(name, holder, observer),
         None => set(link, ino, original)?,
     }
-    Ok(())
+    Ok(holder)
 }
 
 /// Gives a volume a new identity if another one has adopted its own, which can happen while it is deleted.

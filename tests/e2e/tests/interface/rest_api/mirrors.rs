@@ -37,6 +37,9 @@ fn a_mirror_is_added_promoted_failed_back_and_switched() -> Result<()> {
         west.get("/metrics").is_ok_and(|page| page.body.contains("pstorage_mirror_lag_seconds{"))
     })?;
     assert_eq!(call(&west, r#"POST mirrors/m/test {"suffix": "t"}"#, 200)["volumes"], json!(["v-t"]));
+    c.ok("volume create v2 --size 1M")?;
+    assert_eq!(call(&east, r#"PATCH mirrors/m {"volumes": ["v", "v2"]}"#, 200)["joining"], json!(["v2"]));
+    assert_eq!(call(&east, r#"PATCH mirrors/m {"volumes": ["v"]}"#, 200)["joining"], json!([]));
     refused(&west, r#"POST mirrors/m/promote {"force": false}"#, 422, "invalid-input");
     complete(&west, r#"POST mirrors/m/promote {"force": true}"#);
     let failback = call(&east, &format!("GET operations/{}", complete(&east, "POST mirrors/m/failback")), 200);

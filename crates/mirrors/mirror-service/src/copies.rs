@@ -1,0 +1,101 @@
+//! Names and releases the copies of a mirror, and finds out what would keep a guest from using them.
+
+use crate::members::{self, Index, Tag};
+use crate::site::ClusterSite;
+use anyhow::Result;
+use mirror::{Mirror, member};
+use session::link::Link;
+use volume_admin::snapshots::mirrored;
+use volume_admin::volumes::rewrite::Rewrite;
+use volume_admin::volumes::{self, encryption, serial_number};
+
+/// Leaves room for the suffix in the longest name of a volume.
+const STEM_MAX: usize = 100;
+
+/// Returns a name for a volume that cannot have the name `wanted`.
+pub(crate) fn spare_name(wanted: &str) -> Result<String> {
+    Ok(format!("{wanted:.STEM_MAX$}.{:08x}", host::random::nonzero_u64()? as u32))
+}
+
+/// Returns why a guest on this host could not use the copies as it uses their sources.
+pub(crate) fn find_defects(link: &mut Link, index: &mut Index, mirror: &Mirror) -> Result<Vec<String>> {
+    let mut defects = Vec::new();
+    for member in &mirror.volumes {
+        let Some((name, ino)) = index.find(link, mirror, member)? else { continue };
+        let wanted = mirror.name_of(member);
+        if name != wanted {
+            defects.push(format!(
+                "volume `{wanted}` is named `{name}` here, although a guest expects the former; rename any other volume that has that name"
+            ));
+        }
+        // The key may be lost together with the primary.
+        if let Some(header) = encryption::header(link, ino)?.filter(|header| !encryption::can_unlock(header)) {
+            defects.push(format!(
+                "volume `{name}` cannot be opened here: it needs the primary's encryption key `{}`, which host {} lacks. Install \
+                 that key on the hosts of this cluster; if the name is taken, see `pstorage volume rekey --help`",
+                header.key,
+                session::host_name()
+            ));
+        }
+    }
+    Ok(defects)
+}
+
+impl ClusterSite<'_> {
+    fn rename_copy(&mut self, member: &str, new_name: &str) -> Result<()> {
+        self.with_locked(&[member.into()], |link, files| mirrored::rename(link, &files[0], new_name))?;
+        self.index.insert(member, new_name);
+        Ok(())
+    }
+
+    /// Makes a name free, unless its volume is unrelated. Returns whether it is free.
+    fn vacate(&mut self, name: &str) -> Result<bool> {
+        let mirror = self.stored.clone();
+        match members::peek(self.link()?, name)? {
+            None => Ok(true),
+            Some((_, Some(tag))) if tag.is_in(&mirror) => {
+                self.rename_copy(&tag.member, &spare_name(name)?).map(|()| true)
+            }
+            Some(_) => Ok(false),
+        }
+    }
+
+    /// See [`mirror::Site::rename_copies`].
+    pub fn apply_names(&mut self) -> Result<()> {
+        let mirror = self.stored.clone();
+        for member in &mirror.volumes {
+            let wanted = mirror.name_of(member);
+            if self.find(member)?.is_some_and(|(name, _)| name != wanted) && self.vacate(wanted)? {
+                self.rename_copy(member, wanted)?;
+            }
+        }
+        for member in &mirror.leaving {
+            let is_wanted = |name: &str| mirror.joining.iter().any(|other| member::first_name(other) == name);
+            if let Some((name, _)) = self.find(member)?.filter(|(name, _)| is_wanted(name)) {
+                self.vacate(&name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`mirror::Site::dismiss`].
+    pub fn release(&mut self, member: &str) -> Result<()> {
+        if self.find(member)?.is_none() {
+            return Ok(());
+        }
+        let observer = self.local.observer;
+        self.with_locked(&[member.into()], |link, files| {
+            let (ino, name) = (files[0].ino, &files[0].name);
+            if volumes::marks(link, ino)?.mirror.is_some() {
+                volumes::change_marks(link, ino, |marks| marks.mirror = None)?;
+                serial_number::make_unique(link, name, observer)?;
+            }
+            if Rewrite::of(link, ino)?.is_some() {
+                observer.warn(&format!("volume `{name}` has left its mirror before it was complete; delete it"));
+            } else if let Err(e) = mirrored::delete_recovery_points(link, ino) {
+                observer.warn(&format!("volume `{name}` keeps a snapshot of the mirror that it has left: {e:#}"));
+            }
+            Tag::remove(link, ino)
+        })
+    }
+}
