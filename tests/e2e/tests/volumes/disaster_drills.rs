@@ -89,7 +89,11 @@ fn a_lost_cluster_is_rebuilt_from_s3_as_the_guide_says() -> Result<()> {
     new.sh(&add_target)?;
     ensure!(new.sh(step("--dry-run")?)?.lines().filter(|line| line.ends_with("restore")).count() == VOLUMES + 1);
     let restore = step("--definitions\n")?;
-    new.spawn_command("restore", new.shell(&format!("exec {restore}")))?.wait_for("(50 of", 0, guest::TIMEOUT)?;
+    new.spawn_command("restore", new.command(restore.trim().trim_start_matches("pstorage ")))?.wait_for(
+        "(50 of",
+        0,
+        guest::TIMEOUT,
+    )?;
     new.kill("restore")?;
     let output = new.sh(restore)?;
     ensure!(output.lines().filter(|line| line.ends_with("done")).count() >= 49, "{output}");
