@@ -49,6 +49,8 @@ pub enum State {
     /// A dry run has found that the cluster lacks it.
     Planned,
     Exists,
+    /// Its volume or directory does not exist in this cluster.
+    Skipped,
     Failed(String),
 }
 

@@ -208,6 +208,8 @@ pub fn selected_volumes(link: &mut Link, name: &str, definition: &Definition) ->
         };
         if (definition.selects(&own) || backups::schedule(link, volume.ino)?.is_some_and(|named| named == name))
             && !is_left_out(link, definition, &own, volume.ino)?
+            // It has no content yet, and would keep the others from being backed up.
+            && !(definition.is_together && volume_admin::snapshots::mirrored::is_arriving(link, volume.ino)?)
         {
             selected.push((own, volume.ino));
         }

@@ -210,6 +210,18 @@ pub fn missing_resources(present: &Configuration, saved: &Configuration) -> Vec<
     missing.map(|resource| resource.id().into()).collect()
 }
 
+/// Names the constraints and nodes of `saved` that a configuration lacks.
+pub fn missing_parts(present: &Configuration, saved: &Configuration) -> Vec<String> {
+    let parts = |all: &Configuration| {
+        let locations = all.locations.iter().map(|own| format!("location {}", own.id));
+        let colocations = all.colocations.iter().map(|own| format!("colocation {}", own.id));
+        let orders = all.orders.iter().map(|own| format!("order {}", own.id));
+        let nodes = all.nodes.iter().map(|own| format!("node {}", own.name));
+        std::collections::BTreeSet::from_iter(locations.chain(colocations).chain(orders).chain(nodes))
+    };
+    parts(saved).difference(&parts(present)).cloned().collect()
+}
+
 /// Adds the [`missing_resources`], stopped, and the constraints among them. A constraint could stop a resource that is present, so
 /// none that names one is added. The options and defaults of `saved` apply only if there is no resource yet.
 pub fn add_stopped(draft: &mut Draft, saved: &Configuration) -> Result<()> {

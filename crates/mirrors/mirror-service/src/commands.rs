@@ -230,6 +230,9 @@ impl<'a> Local<'a> {
 
     /// Adds and removes volumes, unless the peer refuses that. The mirror services then send the new ones.
     pub fn change_volumes(self, name: &str, added: &[String], removed: &[String]) -> Result<Outcome> {
+        if let Some(volume) = added.iter().find(|volume| removed.contains(volume)) {
+            bail_as!(InvalidInput, "volume `{volume}` cannot be both added and removed; leave out one of them");
+        }
         self.run(name, "change the volumes of", Scope::Primary, |side| {
             let (mirror, link) = (side.mirror.clone(), side.site.link()?);
             require_level(link, MEMBERSHIP_LEVEL, "that")?;

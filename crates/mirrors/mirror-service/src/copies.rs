@@ -1,10 +1,14 @@
 //! Names and releases the copies of a mirror, and finds out what would keep a guest from using them.
 
+use crate::Local;
 use crate::members::{self, Index, Tag};
 use crate::site::ClusterSite;
 use anyhow::Result;
-use mirror::{Mirror, member};
+use mirror::Mirror;
+use session::ensure_as;
 use session::link::Link;
+use terminal::units;
+use volume_admin::budget::{Estimate, guard};
 use volume_admin::snapshots::mirrored;
 use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, encryption, serial_number};
@@ -15,6 +19,28 @@ const STEM_MAX: usize = 100;
 /// Returns a name for a volume that cannot have the name `wanted`.
 pub(crate) fn spare_name(wanted: &str) -> Result<String> {
     Ok(format!("{wanted:.STEM_MAX$}.{:08x}", host::random::nonzero_u64()? as u32))
+}
+
+/// Returns the space for new copies with this much data, which get the layout of the directory of the volumes.
+pub(crate) fn estimate(link: &mut Link, bytes: u64) -> Result<Option<Estimate>> {
+    let parent = volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(session::files::ROOT);
+    let layout = volumes::by_inode(link, parent)?.layout;
+    Ok(guard::estimate_new_data(link, layout, bytes))
+}
+
+/// Fails unless a joining volume leaves a tenth of the available space to the next points of the others.
+pub(crate) fn check_room(link: &mut Link, name: &str, bytes: u64) -> Result<()> {
+    let Some(Estimate { needed, available }) = estimate(link, bytes)? else { return Ok(()) };
+    let allowed = available - available / 10;
+    ensure_as!(
+        NoSpace,
+        needed <= allowed,
+        "the new copy of volume `{name}` needs {} of disk space, but may take only {}; make room in the copy's cluster, or remove \
+         that volume from the mirror",
+        units::bytes(needed),
+        units::bytes(allowed)
+    );
+    Ok(())
 }
 
 /// Returns why a guest on this host could not use the copies as it uses their sources.
@@ -69,29 +95,32 @@ impl ClusterSite<'_> {
                 self.rename_copy(member, wanted)?;
             }
         }
-        for member in &mirror.leaving {
-            let is_wanted = |name: &str| mirror.joining.iter().any(|other| member::first_name(other) == name);
-            if let Some((name, _)) = self.find(member)?.filter(|(name, _)| is_wanted(name)) {
-                self.vacate(&name)?;
-            }
-        }
         Ok(())
     }
 
     /// See [`mirror::Site::dismiss`].
     pub fn release(&mut self, member: &str) -> Result<()> {
-        if self.find(member)?.is_none() {
-            return Ok(());
+        let Some((name, ino)) = self.find(member)? else { return Ok(()) };
+        let is_copy = volumes::marks(self.link()?, ino)?.mirror.is_some();
+        // After a promotion, a guest would otherwise take it for a disk of the recovery point.
+        if is_copy && name == self.stored.name_of(member) {
+            self.rename_copy(member, &spare_name(&name)?)?;
         }
-        let observer = self.local.observer;
+        let Local { engines, observer, .. } = self.local;
         self.with_locked(&[member.into()], |link, files| {
             let (ino, name) = (files[0].ino, &files[0].name);
-            if volumes::marks(link, ino)?.mirror.is_some() {
+            if is_copy {
+                serial_number::renew(link, ino)?;
                 volumes::change_marks(link, ino, |marks| marks.mirror = None)?;
-                serial_number::make_unique(link, name, observer)?;
             }
-            if Rewrite::of(link, ino)?.is_some() {
-                observer.warn(&format!("volume `{name}` has left its mirror before it was complete; delete it"));
+            let is_complete = Rewrite::of(link, ino)?.is_none();
+            // A part of a first stream is of no use, and has the space that the other volumes need. A snapshot prevents this.
+            if is_copy && !is_complete && volumes::delete(engines, link, &files[0]).is_ok() {
+                return Ok(());
+            } else if !is_complete {
+                observer.warn(&format!(
+                    "volume `{name}` has left its mirror incomplete; roll it back to a snapshot, or delete it"
+                ));
             } else if let Err(e) = mirrored::delete_recovery_points(link, ino) {
                 observer.warn(&format!("volume `{name}` keeps a snapshot of the mirror that it has left: {e:#}"));
             }

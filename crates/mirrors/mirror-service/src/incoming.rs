@@ -1,11 +1,11 @@
 //! Serves one connection of a peer, which redeems a token or works on one mirror.
 
-use crate::Local;
 use crate::channel::{Channel, keep_session};
 use crate::outgoing::save_attempt;
 use crate::peers::{self, Peer};
 use crate::site::ClusterSite;
 use crate::store::{self, AttemptRecord};
+use crate::{Local, copies};
 use anyhow::{Context, Result, ensure};
 use mirror::{Attempt, Failure, Frame, Refusal, Reply, Request, Rules, Side};
 use session::error::ErrorKind;
@@ -15,7 +15,7 @@ use session::records::Record;
 use std::time::{Duration, Instant};
 use trust::Role;
 use types::InodeId;
-use volume_admin::budget::{Estimate, guard};
+use volume_admin::budget::Estimate;
 use volume_admin::volumes;
 
 /// Longer than a receiver that hangs, or whose link was cut, keeps the lock. A peer never fences: the holder may be a promotion.
@@ -84,12 +84,8 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
     Ok(Start::Locked(Box::new(side), request))
 }
 
-/// New copies get the layout of the directory of the volumes.
 fn estimate_space(link: &mut Link, bytes: u64) -> Result<Frame> {
-    let parent = volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(session::files::ROOT);
-    let layout = volumes::by_inode(link, parent)?.layout;
-    let estimate = guard::estimate_new_data(link, layout, bytes);
-    let Estimate { needed, available } = estimate.context("the cluster's space is unknown")?;
+    let Estimate { needed, available } = copies::estimate(link, bytes)?.context("the cluster's space is unknown")?;
     Ok(Frame::Space { needed, available })
 }
 

@@ -132,7 +132,10 @@ impl Index {
         }
         // Another member gives up the name later.
         let is_own = |tag: Tag| tag.mirror == mirror.id && mirror.all_members().any(|own| *own == tag.member);
-        let is_free = peek(link, mirror.name_of(member))?.is_none_or(|(_, tag)| tag.is_some_and(is_own));
+        let is_replacement =
+            mirror.volumes.iter().any(|own| own != member && member::slot(own) == member::slot(member));
+        let is_free =
+            is_replacement || peek(link, mirror.name_of(member))?.is_none_or(|(_, tag)| tag.is_some_and(is_own));
         Ok(if is_free { Found::Nothing } else { Found::Unrelated })
     }
 }

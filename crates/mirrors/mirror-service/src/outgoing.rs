@@ -93,7 +93,7 @@ fn explain_refused_change(error: anyhow::Error) -> anyhow::Error {
         ),
         Some(_) => error,
         None => {
-            error.context("the peer has not accepted the change of the volumes, which needs a later release than 0.4")
+            error.context("the change of the volumes has failed, as it also does if the peer still runs release 0.4")
         }
     }
 }

@@ -46,7 +46,7 @@ impl Properties {
         let holder = serial_number::adopt(link, copy.ino, &copy.name, self.identity, observer)?;
         Ok(holder.map(|holder| {
             format!(
-                "the copy of volume `{}` lacks its source's serial number, because volume `{holder}` has it; delete that one",
+                "the copy of volume `{}` lacks its source's serial number, because volume `{holder}` has it; delete that one once you no longer need it",
                 copy.name
             )
         }))

@@ -173,6 +173,9 @@ impl<'a> ClusterSite<'a> {
         let (decoder, header) = Decoder::new(channel)?;
         ensure!(is_acceptable(&header, transfer), Refusal::Changed(name));
         if self.index.find(&mut link, &self.stored, &transfer.volume)?.is_none() {
+            if self.stored.joining.contains(&transfer.volume) {
+                copies::check_room(&mut link, &name, announced.unwrap_or(0))?;
+            }
             self.create_copy(&mut link, transfer, &header)?;
         }
         let file = self.index.lock(&mut link, &self.stored, std::slice::from_ref(&transfer.volume))?.remove(0);
@@ -194,7 +197,9 @@ impl<'a> ClusterSite<'a> {
         let link = self.link.as_mut().context(NO_SESSION)?;
         let files = self.index.lock(link, &self.stored, names)?;
         let result = step(link, &files);
-        result.and(files.iter().try_for_each(|file| mirrored::unlock(link, file.ino)))
+        // The step may have deleted a volume.
+        let unless_deleted = |e| if ErrorKind::of(&e) == ErrorKind::NotFound { Ok(()) } else { Err(e) };
+        result.and(files.iter().try_for_each(|file| mirrored::unlock(link, file.ino).or_else(unless_deleted)))
     }
 }
 
@@ -320,6 +325,10 @@ impl Site for ClusterSite<'_> {
         let due = self.stored.complete.map_or(0, |point| point.time.saturating_add(self.stored.settings.interval));
         let rest = Duration::from_secs(due.saturating_sub(self.now()));
         self.send_stream(transfer, Some(Instant::now() + rest.max(JOINING_TIME_MIN)))
+    }
+
+    fn check_changeable(&mut self) -> Result<()> {
+        require_level(self.link()?, MEMBERSHIP_LEVEL, "a change of a mirror's volumes")
     }
 
     fn is_in_scope(&self, name: &str) -> bool {

@@ -32,8 +32,9 @@ pub fn effect_of_deletion(link: &mut Link, file: &VolumeFile) -> Result<Option<S
         format!("mirror `{name}` stops for all its volumes: {e:#}")
     } else {
         format!(
-            "volume `{volume}` leaves mirror `{name}` with the next transfer, and its copy stays in peer `{peer}` as an ordinary \
-             volume. If that peer still runs release 0.4, the whole mirror stops instead"
+            "volume `{volume}` leaves mirror `{name}` with the next transfer, and its copy stays in peer `{peer}` as `{volume}.ID`. \
+             If you restore the volume, add it again with `pstorage mirror set {name} --add {volume}`. Until that peer has \
+             feature level {MEMBERSHIP_LEVEL}, the whole mirror stops instead"
         )
     }))
 }

@@ -32,6 +32,18 @@ impl<S: Site> Side<S> {
         self.follow_names()
     }
 
+    /// Records the replacements without the peer, so that a failback preserves their content too.
+    pub(crate) fn follow_replacements(&mut self) -> Result<(), S::Error> {
+        let mut next = self.mirror.clone();
+        for own in next.volumes.iter_mut().chain(&mut next.joining) {
+            if let Some(present) = self.site.member_in_slot(own)? {
+                *own = present;
+            }
+        }
+        next.volumes.sort();
+        self.update(|mirror| *mirror = next)
+    }
+
     pub(crate) fn follow_names(&mut self) -> Result<(), S::Error> {
         let names = self.site.source_names()?;
         self.update(|mirror| mirror.set_names(&names))
@@ -109,8 +121,6 @@ impl<S: Site> Side<S> {
         if self.mirror.leaving.is_empty() {
             return Ok(());
         }
-        // One of them may still have the name of its replacement.
-        self.rename_copies()?;
         for name in self.mirror.leaving.clone() {
             self.site.dismiss(&name)?;
         }

@@ -90,6 +90,10 @@ impl<S: Site> Side<S> {
 
     fn accept(&mut self, offer: &Offer, joining: &[String]) -> Result<Reply, S::Error> {
         self.dismiss_leaving()?;
+        // The primary records a change once it is accepted, so the commit must not be the first to refuse it.
+        if offer.volumes != self.mirror.volumes {
+            self.site.check_changeable()?;
+        }
         let offered = offer.volumes.iter().chain(joining);
         let copies = offered.clone().map(|name| self.examine(name)).collect::<Result<_, _>>()?;
         self.update(|mirror| {

@@ -142,7 +142,8 @@ impl Mirror {
     /// Records the names of some members, and forgets those of the former ones.
     pub(crate) fn set_names(&mut self, new: &BTreeMap<String, String>) {
         self.names.extend(new.iter().map(|(own, name)| (member::slot(own).into(), name.clone())));
-        let slots = BTreeSet::from_iter(self.all_members().map(|own| member::slot(own).to_owned()));
+        let slots =
+            BTreeSet::from_iter(self.all_members().chain(&self.leaving).map(|own| member::slot(own).to_owned()));
         self.names.retain(|slot, name| slots.contains(slot) && name != member::first_name(slot));
     }
 

@@ -78,6 +78,9 @@ impl<S: Site> Side<S> {
 
     /// Makes this side a copy of whatever the peer has, after preserving its own content.
     pub fn fail_back(&mut self) -> Result<(), S::Error> {
+        if self.mirror.is_primary() {
+            self.follow_replacements()?;
+        }
         let members = self.members()?;
         let mut undo = self.complete_point(&members);
         if self.mirror.is_primary() {

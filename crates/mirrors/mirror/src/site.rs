@@ -103,6 +103,8 @@ pub trait Site {
     fn send(&mut self, transfer: Transfer) -> Result<(), Self::Error>;
     /// Like [`Self::send`], but ends the connection and returns false once the next point is due.
     fn send_until_due(&mut self, transfer: Transfer) -> Result<bool, Self::Error>;
+    /// Fails if this cluster cannot record a change of the members.
+    fn check_changeable(&mut self) -> Result<(), Self::Error>;
     /// Whether the peer may create a volume with this name.
     fn is_in_scope(&self, name: &str) -> bool;
     /// Returns the member or its replacement, unless the volume has been deleted.
@@ -111,7 +113,7 @@ pub trait Site {
     fn source_names(&mut self) -> Result<BTreeMap<String, String>, Self::Error>;
     /// Gives the copies the names that the record has, as far as no unrelated volume has those.
     fn rename_copies(&mut self) -> Result<(), Self::Error>;
-    /// Makes a member's volume, if there is one, a writable volume without recovery points.
+    /// Makes a member's volume, if there is one, a writable volume without recovery points. A copy gives up its name.
     fn dismiss(&mut self, member: &str) -> Result<(), Self::Error>;
 }
 

@@ -120,8 +120,8 @@ The copies get the same names. The first transfer runs in the background, and `m
   pstorage -c east mirror set db --every 5m --rate 0
   pstorage -c east mirror set db --add db-index --remove db-scratch
 
-An added volume is sent in the background, between the transfers of the others. The copy of a removed volume stays in the peer as an
-ordinary volume.")]
+An added volume is sent in the background, between the transfers of the others. The copy of a removed volume stays in the peer as the
+ordinary volume NAME.ID.")]
     Set {
         #[command(flatten)]
         selection: Selection,

@@ -126,3 +126,31 @@ fn a_mirror_stops_at_the_reserve_and_continues_on_a_new_disk() -> Result<()> {
     assert_eq!(content(&west, "v-test")?, content(&east, "v")?);
     Ok(())
 }
+
+#[test]
+fn an_added_volume_that_does_not_fit_leaves_the_others_protected() -> Result<()> {
+    let east = site("reserve-join-east")?;
+    let mut west = small_cluster("reserve-join-west", 1)?;
+    start_service(&mut west, 1)?;
+    let token = west.ok(&format!("mirror peer token east --volumes v* --advertise {}", west.address(1)))?;
+    east.sh(&format!("echo '{token}' | pstorage mirror peer add west"))?;
+    east.sh("pstorage volume create v --size 8M; pstorage mirror add v --name m --every 365d; pstorage mirror sync m
+        pstorage mirror pause m; head -c 64M /dev/urandom | pstorage volume import vlarge -; pstorage mirror set m --add vlarge")?;
+    for pattern in [1, 2] {
+        io(&east, "v", &[&format!("write -P {pattern} 0 4M")])?;
+        east.refused("mirror sync m", "the new copy of volume `vlarge` needs")?;
+        assert_eq!(content(&west, "v")?, content(&east, "v")?);
+    }
+    east.sh("pstorage mirror set m --remove vlarge; pstorage mirror sync m").map(drop)
+}
+
+#[test]
+fn a_restore_of_too_many_volumes_completes_those_that_fit() -> Result<()> {
+    let old = crate::backups::start("reserve-several-old", 1, "1:1")?;
+    old.sh("for n in 1 2 3 4; do head -c 24M /dev/urandom | pstorage volume import v$n -; pstorage backup create v$n; done")?;
+    let new = small_cluster("reserve-several-new", 1)?;
+    new.sh(&format!("echo hunter2 | pstorage backup target add nas {} -P", old.path("nas").display()))?;
+    new.refused("backup restore --all --yes", "is lacking")?;
+    assert_eq!(content(&new, "v1")?, content(&old, "v1")?);
+    Ok(())
+}

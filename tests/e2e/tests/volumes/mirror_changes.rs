@@ -18,6 +18,11 @@ fn mirrored(test: &str) -> Result<(ManualCluster, ManualCluster)> {
     Ok((east, west))
 }
 
+/// Returns the name of the former copy of a volume.
+fn former(c: &ManualCluster, volume: &str) -> Result<String> {
+    Ok(c.sh(&format!("pstorage volume list | grep -o '^{volume}[.][0-9a-f]*'"))?.trim().into())
+}
+
 fn volumes(c: &ManualCluster) -> Result<Value> {
     Ok(c.json("mirror status m")?["mirrors"][0]["volumes"].take())
 }
@@ -59,7 +64,7 @@ fn a_promotion_leaves_out_a_volume_that_has_not_arrived() -> Result<()> {
     let output = west.sh("pstorage mirror promote m --force 2>&1")?;
     ensure!(output.contains("volume `vc` was being added"), "{output}");
     assert_eq!((volumes(&west)?, content(&west, "va vb")?), (json!(["va", "vb"]), content(&east, "va vb")?));
-    west.ok("volume delete vc")?;
+    ensure!(!west.ok("volume list")?.contains("vc"));
     east.ok("mirror failback m")?;
     west.sh("pstorage mirror set m --rate 0; pstorage mirror switch m")?;
     io(&east, "vc", &["write -P 1 0 4k"])?;
@@ -100,13 +105,19 @@ fn a_deleted_or_removed_volume_leaves_its_copy_behind() -> Result<()> {
     east.sh("pstorage volume delete va 2>&1 | grep 'leaves mirror `m`'; pstorage mirror set m --remove vb")?;
     io(&east, "vc", &["write -P 1 0 4k"])?;
     ensure!(sync(&east)? < 16 << 10);
-    assert_eq!((volumes(&west)?, content(&west, "va vb")?), (json!(["vc"]), last));
+    let (va, vb) = (former(&west, "va")?, former(&west, "vb")?);
+    assert_eq!((volumes(&west)?, content(&west, &format!("{va} {vb}"))?), (json!(["vc"]), last));
     assert_eq!(content(&west, "vc")?, content(&east, "vc")?);
     east.sh("pstorage volume undelete va 2>&1 | grep 'no longer belongs to a mirror'")?;
-    for c in [&east, &west] {
-        io(c, "vb", &["write -P 2 0 4k"])?;
-        ensure!(snapshots(c, "va")?.is_empty() && snapshots(c, "vb")?.is_empty());
+    for (c, va, vb) in [(&east, "va", "vb"), (&west, &va, &vb)] {
+        io(c, vb, &["write -P 2 0 4k"])?;
+        ensure!(snapshots(c, va)?.is_empty() && snapshots(c, vb)?.is_empty());
     }
+    // The former copy keeps neither the name nor the serial number.
+    east.sh("pstorage mirror set m --add va; pstorage mirror sync m; pstorage mirror sync m")?;
+    assert_eq!(content(&west, "va")?, content(&east, "va")?);
+    wait_for(&west, "a usable copy", |shown| shown["state"] == "ok")?;
+    east.ok("mirror set m --remove va")?;
     east.sh("pstorage volume delete vc 2>&1 | grep 'mirror `m` stops'")?;
     east.refused("mirror sync m", "has been deleted")?;
     east.ok("volume undelete vc")?;
@@ -133,8 +144,7 @@ fn a_replaced_volume_is_sent_alone_and_its_old_copy_serves_until_then() -> Resul
     east.ok("mirror set m --rate 0")?;
     ensure!(sync(&east)? < 5 * MIB);
     assert_eq!(content(&west, "va vb")?, content(&east, "va vb")?);
-    let earlier = west.sh("pstorage volume list | grep -o '^va\\.[0-9a-f]*'")?;
-    assert_eq!(content(&west, &format!("{} vb", earlier.trim()))?, plain);
+    assert_eq!(content(&west, &format!("{} vb", former(&west, "va")?))?, plain);
     wait_for(&west, "a usable copy", |shown| shown["state"] == "ok")?;
 
     // A restore brings another volume, which takes the place of the deleted one.
@@ -142,4 +152,20 @@ fn a_replaced_volume_is_sent_alone_and_its_old_copy_serves_until_then() -> Resul
     ensure!(sync(&east)? < 16 << 10);
     assert_eq!(content(&west, "va vb")?, content(&east, "va vb")?);
     Ok(())
+}
+
+#[test]
+fn a_failback_preserves_a_replacement_that_was_never_sent() -> Result<()> {
+    let (east, west) = mirrored("mirror-replace-failback")?;
+    east.sh(&format!(
+        "{KEY}; pstorage mirror pause m; head -c 4M /dev/urandom | pstorage volume import va - --encrypt --yes"
+    ))?;
+    let unsent = content(&east, "va")?;
+    west.ok("mirror promote m --force")?;
+    let kept = east.json("mirror failback m")?["mirrors"][0]["preserved"].as_str().unwrap_or_default().to_owned();
+    ensure!(io(&east, "va", &["write -P 9 0 4k"]).is_err());
+    west.ok("mirror sync m")?;
+    assert_eq!(content(&east, "va vb")?, content(&west, "va vb")?);
+    assert_eq!(content(&east, &format!("{}@{kept}", former(&east, "va")?))?, unsent);
+    wait_for(&east, "a usable copy", |shown| shown["state"] == "ok").map(drop)
 }

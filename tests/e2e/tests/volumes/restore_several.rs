@@ -67,3 +67,17 @@ fn a_volume_that_exists_or_fails_stops_no_other() -> Result<()> {
     assert_eq!(content(&c, "vm1 vm2 vm3")?, expected);
     Ok(())
 }
+
+#[test]
+fn an_earlier_restore_does_not_hide_newer_backups() -> Result<()> {
+    let c = backups::start("restore-again", 1, "1:1")?;
+    c.sh("for name in data log; do pstorage volume create $name --size 1M; done; pstorage backup create data log
+        pstorage volume delete data log; pstorage backup restore --all")?;
+    io(&c, "log", &["write -P 1 0 4k"])?;
+    c.sh("pstorage backup create data log; pstorage volume delete log
+        pstorage fs mkdir -p /d/e; pstorage backup create /d; echo text >file; pstorage fs put file /d/e/file")?;
+    let id = c.sh("pstorage backup create /d/e --json | jq -j '.backup.id[:8]'")?;
+    c.sh("pstorage fs rm -r /d; pstorage backup restore --all")?;
+    io(&c, "log", &["read -P 1 0 4k"])?;
+    c.verify(&format!("/d/e-{id}/file"), b"text\n")
+}

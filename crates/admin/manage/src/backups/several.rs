@@ -1,6 +1,6 @@
 //! Plans and runs a restore of several volumes and directories.
 
-use super::{Backup, Backups, Target, Wanted, is_path, restored_layout};
+use super::{Backup, Backups, Target, Wanted, is_path, restored_layout, short_id};
 use crate::volumes::Settings;
 use crate::{Cluster, Error, ErrorKind, Observer, Result};
 use backup_volumes::{paths, restored_from};
@@ -40,6 +40,8 @@ pub struct PlannedRestore {
     pub presence: Presence,
     /// The data to write. It is 0 unless the destination is missing.
     pub bytes: u64,
+    /// It lies in another entry's directory, which has an older version of it. It is restored last, beside that version.
+    pub is_nested: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +53,12 @@ pub struct RestorePlan {
 }
 
 impl RestorePlan {
+    /// Returns how many restores to run at a time. Several that reach the reserve together would all fail.
+    pub fn jobs(&self, wanted: usize) -> usize {
+        let fits = self.space.as_ref().is_none_or(|need| need.estimate.fits());
+        if fits { wanted.min(self.missing().count()).max(1) } else { 1 }
+    }
+
     pub fn missing(&self) -> impl Iterator<Item = &PlannedRestore> + Send {
         self.entries.iter().filter(|entry| entry.presence == Presence::Missing)
     }
@@ -144,7 +152,11 @@ impl Backups<'_> {
         suffix: Option<&str>,
         settings: &Settings,
     ) -> Result<RestorePlan> {
-        let destination = |source: &str| suffix.map_or(source.into(), |suffix| format!("{source}-{suffix}"));
+        if let Some(suffix) = suffix {
+            let is_valid = wire::volume::check_name(suffix).is_ok();
+            ensure_as!(InvalidInput, is_valid, "invalid suffix `{suffix}`: use letters, digits, `.`, `_` and `-`");
+        }
+        let destination_of = |source: &str| suffix.map_or(source.into(), |suffix| format!("{source}-{suffix}"));
         // Listing the target can take longer than a session lasts, so the session is opened afterwards.
         let mut link = None;
         let mut earlier_attempt = |source: &str| {
@@ -152,15 +164,29 @@ impl Backups<'_> {
                 Some(link) => link,
                 none => none.insert(Link::open(&self.0.at, session::link::CONNECT_TIMEOUT)?),
             };
-            volumes::peek(link, &destination(source))?.map_or(Ok(None), |(ino, _)| restored_from(link, ino))
+            let Some((ino, _)) = volumes::peek(link, &destination_of(source))? else { return Ok(None) };
+            // A volume that has been backed up since is in use, and no longer part of an interrupted restore.
+            let is_in_use = session::files::xattr(link, ino, wire::volume::backups::LAST_BACKUP_XATTR)?.is_some();
+            if is_in_use { Ok(None) } else { restored_from(link, ino) }
         };
-        let chosen = target.select_several(wanted, &mut earlier_attempt)?;
+        let mut chosen = target.select_several(wanted, &mut earlier_attempt)?;
         link.map_or(Ok(()), Link::close)?;
+        let tops = Vec::from_iter(
+            chosen.backups.keys().filter(|name| is_path(name) && !chosen.nested.contains(*name)).cloned(),
+        );
         let mut entries = self.0.with_link(|link| {
             let plan = |(source, backup): (String, Backup)| {
-                let destination = destination(&source);
+                let is_nested = chosen.nested.contains(&source);
+                let mut destination = destination_of(&source);
+                if let Some(top) = tops.iter().find(|top| is_nested && source.starts_with(&format!("{top}/"))) {
+                    destination = format!("{}{}-{}", destination_of(top), &source[top.len()..], short_id(backup.id));
+                    chosen.warnings.push(format!(
+                        "`{source}` has a newer backup than `{top}`, which is restored as `{destination}`; put it in the place of the \
+                         older version"
+                    ));
+                }
                 let presence = presence(link, &destination, &backup)?;
-                Ok(PlannedRestore { source, destination, backup, presence, bytes: 0 })
+                Ok(PlannedRestore { source, destination, backup, presence, bytes: 0, is_nested })
             };
             chosen.backups.into_iter().map(plan).collect::<anyhow::Result<Vec<_>>>()
         })?;
@@ -187,8 +213,7 @@ impl Backups<'_> {
         let total =
             Arc::new(Total { observer: self.0.observer.clone(), done: 0.into(), bytes, prompt: Mutex::new(()) });
         let restored = AtomicU64::new(0);
-        let pending = plan.missing().take_while(|_| !observer.is_cancelled());
-        for_each(jobs, pending, |entry| {
+        let restore = |entry: &PlannedRestore| {
             let part = Arc::new(Part { total: total.clone(), done: 0.into(), bytes: entry.bytes });
             let cluster = Cluster::new(self.0.at.clone()).with_observer(part.clone());
             let result = cluster.backups().restore_entry(target, entry, settings);
@@ -200,7 +225,13 @@ impl Backups<'_> {
                 }
             }
             on_result(entry, result.as_ref().err());
-        });
+        };
+        let outer = || plan.missing().filter(|entry| !entry.is_nested);
+        for_each(plan.jobs(jobs), outer().take_while(|_| !observer.is_cancelled()), restore);
+        // A nested one would create the directory that has failed, which no later attempt could then restore.
+        if restored.load(Relaxed) == outer().count() as u64 {
+            plan.missing().filter(|entry| entry.is_nested).take_while(|_| !observer.is_cancelled()).for_each(restore);
+        }
         observer.end_progress();
         observer.check_cancelled()?;
         let (restored, count) = (restored.into_inner(), plan.missing().count() as u64);
@@ -218,8 +249,12 @@ impl Backups<'_> {
             let damage = self.restore_child(target, source, backup, destination)?.describe_damage(destination);
             return damage.map_or(Ok(()), |damage| Err(ErrorKind::Other.error(damage).into()));
         }
-        let (_, losses) = self.restore(&target.open_volume_in(backup.clone(), source)?, destination, settings)?;
-        Ok(losses.check_none(&format!("volume `{destination}`"))?)
+        let is_restored = || self.0.with_link(|link| presence(link, destination, backup));
+        match self.restore(&target.open_volume_in(backup.clone(), source)?, destination, settings) {
+            // Another command has restored it meanwhile.
+            Err(e) if e.kind() == ErrorKind::Exists && is_restored()? == Presence::Restored => Ok(()),
+            result => Ok(result?.1.check_none(&format!("volume `{destination}`"))?),
+        }
     }
 }
 

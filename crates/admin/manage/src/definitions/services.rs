@@ -111,7 +111,17 @@ impl Restorer<'_> {
         let mut store = Store::open(&self.cluster.at)?;
         let missing = edits::missing_resources(&store.view.configuration, &saved);
         let added = self.unless_present(missing.is_empty(), || {
-            store.edit("resources were restored from a backup", |draft| edits::add_stopped(draft, &saved))
+            let left_out = store.edit("resources were restored from a backup", |draft| {
+                edits::add_stopped(draft, &saved).map(|()| edits::missing_parts(&draft.configuration, &saved))
+            })?;
+            if !left_out.is_empty() {
+                self.cluster.observer().warn(&format!(
+                    "these parts of the HA configuration are not restored, because they concern a resource that exists or a node that \
+                     does not: {}; add them with `pstorage ha export` and `ha import`",
+                    left_out.join(", ")
+                ));
+            }
+            Ok(())
         })?;
         let state_of = |id: &str| if missing.iter().any(|own| own == id) { added.clone() } else { State::Exists };
         Ok(saved.resources.iter().map(|resource| (resource.id().into(), state_of(resource.id()))).collect())

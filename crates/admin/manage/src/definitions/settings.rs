@@ -168,9 +168,8 @@ impl Restorer<'_> {
         let result = self.cluster.with_link(|link| {
             let Some(ino) = find(link, path, kind)? else {
                 // A dry run comes before the data is restored.
-                return Ok(Vec::from_iter(
-                    saved.keys().filter(|_| self.is_dry_run).map(|title| (title, Ok(State::Planned))),
-                ));
+                let state = if self.is_dry_run { State::Planned } else { State::Skipped };
+                return Ok(Vec::from_iter(saved.keys().map(|title| (title, Ok(state.clone())))));
             };
             let present = settings_of(&mut |op| link.meta(op), ino, kind)?;
             let restore = |(title, setting): (_, &Setting)| {

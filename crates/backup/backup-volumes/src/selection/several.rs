@@ -8,7 +8,7 @@ use crate::metadata::METADATA;
 use crate::targets::Target;
 use anyhow::Result;
 use backup_repository::Backup;
-use session::ensure_as;
+use session::{bail_as, ensure_as};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::access::matches;
 
@@ -28,6 +28,8 @@ pub struct Wanted {
 pub struct Chosen {
     /// By the name of the volume or the path of the directory.
     pub backups: BTreeMap<String, Backup>,
+    /// The directories among them that lie in another one, whose backup is older.
+    pub nested: BTreeSet<String>,
     pub warnings: Vec<String>,
 }
 
@@ -53,6 +55,16 @@ impl Wanted {
     }
 }
 
+fn is_group(backup: &Backup) -> bool {
+    names_in(backup).count() > 1
+}
+
+/// Whether the group's `member` is the volume or directory `name` of the backup `own`, and has not left that group since.
+fn is_member(group: &Backup, (name, own): (&str, &Backup), member: &str) -> bool {
+    let is_successor = own.id != group.id && schedule_of(own).is_some() && schedule_of(own) == schedule_of(group);
+    !is_successor && source_id(own, name) == source_id(group, member)
+}
+
 struct Selector<'a> {
     choice: Choice<'a>,
     wanted: &'a Wanted,
@@ -64,9 +76,15 @@ impl<'a> Selector<'a> {
     fn select(choice: Choice<'a>, wanted: &'a Wanted, restored_from: RestoredFrom) -> Result<Chosen> {
         let mut selector = Selector { choice, wanted, chosen: BTreeMap::new(), warnings: Vec::new() };
         selector.take_newest()?;
-        selector.drop_duplicates();
+        let newest = selector.chosen.clone();
+        if wanted.with_groups {
+            selector.add_groups()?;
+        }
+        selector.drop_earlier_names();
         selector.align_groups();
         selector.follow_earlier_attempt(restored_from)?;
+        let nested = selector.resolve_nested()?;
+        selector.warn_of_instants(&newest);
         let Selector { choice, chosen, mut warnings, .. } = selector;
         if choice.id.is_none_or(|id| id == super::LATEST) {
             for (name, backup) in &chosen {
@@ -75,7 +93,7 @@ impl<'a> Selector<'a> {
             }
         }
         let backups = chosen.into_iter().map(|(name, backup)| (name.into(), backup.clone())).collect();
-        Ok(Chosen { backups, warnings })
+        Ok(Chosen { backups, nested, warnings })
     }
 
     fn take_newest(&mut self) -> Result<()> {
@@ -97,66 +115,100 @@ impl<'a> Selector<'a> {
             !self.chosen.is_empty(),
             "no backup has a volume or a directory; see `pstorage backup list`"
         );
-        if wanted.with_groups {
-            for backup in self.groups() {
-                for name in names_in(backup).filter(|name| !wanted.is_excluded(name)) {
-                    self.chosen.entry(name).or_insert(backup);
-                }
+        Ok(())
+    }
+
+    /// Adds the other members of the newest group of each volume or directory.
+    fn add_groups(&mut self) -> Result<()> {
+        let eligible = self.choice.eligible()?;
+        for (name, own) in self.chosen.clone() {
+            let has_it =
+                |group: &&Backup| names_in(group).any(|other| other == name) && is_member(group, (name, own), name);
+            let Some(group) = eligible.iter().copied().filter(|backup| is_group(backup)).rfind(has_it) else {
+                continue;
+            };
+            for other in names_in(group).filter(|other| !self.wanted.is_excluded(other)) {
+                self.chosen.entry(other).or_insert(group);
             }
         }
         Ok(())
     }
 
-    /// Leaves out the earlier names of a renamed volume, and the directories that another one contains.
-    fn drop_duplicates(&mut self) {
+    /// A renamed volume has backups under each of its names.
+    fn drop_earlier_names(&mut self) {
         let all = self.chosen.clone();
         let mut by_time = Vec::from_iter(&all);
         by_time.sort_by_key(|(_, backup)| backup.time);
         let newest_names = BTreeMap::from_iter(by_time.iter().map(|(name, backup)| (source_id(backup, name), **name)));
         for (name, backup) in &all {
-            let parent = name.match_indices('/').map(|(end, _)| &name[..end]).find(|above| all.contains_key(above));
             let newest_name = newest_names[&source_id(backup, name)];
             if newest_name != *name {
                 self.warnings.push(format!("`{name}` is left out, because it was later backed up as `{newest_name}`"));
-            } else if parent.is_none() {
-                continue;
+                self.chosen.remove(name);
             }
-            self.chosen.remove(name);
         }
+    }
+
+    /// Leaves out the directories that another one contains, and returns those that stay because their backups are newer.
+    fn resolve_nested(&mut self) -> Result<BTreeSet<String>> {
+        let (all, mut nested) = (self.chosen.clone(), BTreeSet::new());
+        for (name, backup) in all.iter().filter(|(name, _)| is_path(name)) {
+            let parents = name.match_indices('/').filter_map(|(end, _)| all.get(&name[..end]));
+            match parents.map(|parent| parent.time).max() {
+                Some(time) if time < backup.time => _ = nested.insert(name.to_string()),
+                Some(_) => _ = self.chosen.remove(name),
+                None => {}
+            }
+            let is_inside =
+                |pattern: &&String| pattern.starts_with(&format!("{name}/")) && pattern.len() > name.len() + 1;
+            if let Some(pattern) = self.wanted.excluded.iter().find(is_inside) {
+                bail_as!(InvalidInput, "`{pattern}` cannot be left out, because it is part of the backup of `{name}`");
+            }
+        }
+        Ok(nested)
     }
 
     /// Returns the chosen backups that have several volumes or directories, newest first.
     fn groups(&self) -> Vec<&'a Backup> {
         let ids = BTreeSet::from_iter(self.chosen.values().map(|backup| backup.id));
-        self.choice.all.iter().rev().filter(|backup| ids.contains(&backup.id) && names_in(backup).count() > 1).collect()
+        self.choice.all.iter().rev().filter(|backup| ids.contains(&backup.id) && is_group(backup)).collect()
     }
 
     fn align_groups(&mut self) {
-        let mut is_aligned = BTreeSet::new();
+        let mut aligned = BTreeSet::new();
         for group in self.groups() {
-            for name in names_in(group) {
-                let is_first_group = is_aligned.insert(name);
-                let Some(own) = self.chosen.get(name).copied().filter(|own| own.id != group.id) else { continue };
-                // The group has lost a member since, or the name belongs to another volume now.
-                let is_successor = schedule_of(own).is_some() && schedule_of(own) == schedule_of(group);
-                if is_successor || source_id(own, name) != source_id(group, name) {
-                    continue;
-                }
-                let (id, own_id) = (short_id(group.id), short_id(own.id));
+            for name in names_in(group).filter(|name| aligned.insert(*name)) {
+                let Some(own) = self.chosen.get(name).copied() else { continue };
                 // A group that was backed up by hand, perhaps long ago, must not hide what a schedule has backed up since.
-                if is_first_group && (schedule_of(group).is_some() || schedule_of(own).is_none()) {
+                let is_current = self.wanted.with_groups || schedule_of(group).is_some() || schedule_of(own).is_none();
+                if is_current && is_member(group, (name, own), name) {
                     self.chosen.insert(name, group);
-                    self.warnings.push(format!(
-                        "`{name}` comes from backup {id}, for the same instant as its group. Its newest backup is {own_id} of {:.0}",
-                        own.time
-                    ));
-                } else {
-                    self.warnings.push(format!(
-                        "`{name}` comes from backup {own_id}, but others that were backed up with it come from {id} of {:.0}. For one \
-                         instant, restore them with --backup {id}",
-                        group.time
-                    ));
                 }
+            }
+        }
+    }
+
+    /// Names each one that does not come from its newest backup, or not from that of its group.
+    fn warn_of_instants(&mut self, newest: &BTreeMap<&str, &Backup>) {
+        let groups = self.groups();
+        for (name, own) in &self.chosen {
+            let own_id = short_id(own.id);
+            if let Some(newest) = newest.get(name).filter(|newest| newest.id != own.id) {
+                self.warnings.push(format!(
+                    "`{name}` comes from backup {own_id}, for the same instant as the rest of its group or as an earlier attempt. Its \
+                     newest backup is {} of {:.0}",
+                    short_id(newest.id),
+                    newest.time
+                ));
+            }
+            let has_it = |group: &&&Backup| names_in(group).any(|member| is_member(group, (name, own), member));
+            if let Some(group) = groups.iter().filter(|group| group.id != own.id).find(has_it) {
+                self.warnings.push(format!(
+                    "`{name}` comes from backup {own_id}, but others that were backed up with it come from {0} of {1:.0}. For one \
+                     instant, restore them with --backup {0}",
+                    short_id(group.id),
+                    group.time
+                ));
             }
         }
     }
@@ -209,7 +261,7 @@ mod tests {
         let choice = Choice { target: "nas", all, filter, name: "", id: None, now: Timestamp::UNIX_EPOCH };
         let mut restored_from =
             |name: &str| Ok(restored.filter(|_| name == "data").map(|backup| backup.id.to_string()));
-        let Chosen { backups, warnings } = Selector::select(choice, wanted, &mut restored_from)?;
+        let Chosen { backups, warnings, .. } = Selector::select(choice, wanted, &mut restored_from)?;
         let each = backups.iter().map(|(name, backup)| format!("{name}:{}", backup.id.0[0]));
         Ok((Vec::from_iter(each).join(" "), warnings.len()))
     }
@@ -255,8 +307,25 @@ mod tests {
     }
 
     #[test]
+    fn a_group_is_found_from_each_member_and_a_mix_is_never_silent() {
+        let all = [group(1), by("hourly", backup(2, 1, "data", 10))];
+        assert_eq!(select(&all, &Wanted { with_groups: true, ..named(&["data"]) }), ("data:1 log:1".into(), 1));
+        assert_eq!(select(&[group(1), backup(2, 1, "renamed", 10)], &named(&[])), ("log:1 renamed:2".into(), 2));
+        let all = [group(1), backup(2, 1, "data", 10)];
+        assert_eq!(select_after(&all, &named(&[]), Some(&all[1])).unwrap(), ("data:2 log:1".into(), 1));
+    }
+
+    #[test]
+    fn a_newer_backup_below_a_directory_is_restored_too() {
+        let all = [backup(1, 1, "/d", 10), backup(2, 1, "/d/e", 11)];
+        assert_eq!(select(&all, &named(&[])).0, "/d:1 /d/e:2");
+        let without = Wanted { excluded: vec!["/d/e".into()], ..named(&[]) };
+        assert_refused(select_after(&all, &without, None), InvalidInput, "part of the backup of `/d`");
+    }
+
+    #[test]
     fn an_interrupted_group_continues_from_its_backup() {
         let all = [group(1), group(2)];
-        assert_eq!(select_after(&all, &named(&[]), Some(&all[0])).unwrap().0, "data:1 log:1");
+        assert_eq!(select_after(&all, &named(&[]), Some(&all[0])).unwrap(), ("data:1 log:1".into(), 2));
     }
 }

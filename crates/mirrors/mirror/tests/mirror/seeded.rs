@@ -48,7 +48,8 @@ pub fn act(shared: &RefCell<World>) {
     let is_receiving = cluster.disks.values().any(|disk| disk.partial.is_some());
     // Only a promotion with `--as-is` undoes a failback that lacks a volume.
     let lacks_volume = cluster.record.as_ref().is_some_and(|record| {
-        record.is_primary() && record.volumes.iter().any(|name| !cluster.disks.contains_key(name))
+        record.is_primary()
+            && record.volumes.iter().any(|name| cluster.disks.keys().all(|own| member::slot(own) != member::slot(name)))
     });
     let allows_changes = !world.allows_restores;
     match choice {

@@ -223,6 +223,10 @@ impl Site for Session<'_> {
         self.send(transfer).map(|()| true)
     }
 
+    fn check_changeable(&mut self) -> Result<(), Failed> {
+        Ok(())
+    }
+
     fn is_in_scope(&self, _: &str) -> bool {
         true
     }

@@ -66,6 +66,11 @@ pub fn recovery_points(link: &mut Link, ino: InodeId) -> Result<Vec<Snapshot>> {
     Ok(all.filter(|snapshot| !snapshot.is_deleted && is_mirror_snapshot(&snapshot.name)).collect())
 }
 
+/// Whether the volume is a copy whose first stream has not ended.
+pub fn is_arriving(link: &mut Link, ino: InodeId) -> Result<bool> {
+    Ok(volumes::marks(link, ino)?.mirror.is_some() && recovery_points(link, ino)?.is_empty())
+}
+
 /// Deletes a volume's [`recovery_points`]. A mirror's source is then sent whole.
 pub fn delete_recovery_points(link: &mut Link, ino: InodeId) -> Result<()> {
     recovery_points(link, ino)?.iter().try_for_each(|point| native::operations::delete(link, ino, point))
@@ -96,10 +101,11 @@ fn newest_common_point(link: &mut Link, copies: &[VolumeFile]) -> Result<Vec<Sna
     let find = |own: &[Snapshot], name: &str| own.iter().find(|point| point.name == name).cloned();
     let in_all = |point: &Snapshot| points.iter().map(|own| find(own, &point.name)).collect::<Option<Vec<_>>>();
     points[0].iter().rev().find_map(in_all).or_error(ErrorKind::Busy, || {
-        let names = Vec::from_iter(copies.iter().map(|copy| copy.name.as_str())).join("`, `");
+        let lacking = copies.iter().zip(&points).min_by_key(|(_, own)| own.len());
+        let name = lacking.map_or("", |(copy, _)| &copy.name);
         format!(
-            "the mirror has no complete recovery point of `{names}` yet; try again when `pstorage mirror status` shows that \
-             their first transfer has ended"
+            "the mirror has no complete recovery point of `{name}` yet; try again when `pstorage mirror status` shows that \
+             its first transfer has ended"
         )
     })
 }

@@ -60,5 +60,10 @@ pub fn make_unique(link: &mut Link, name: &str, observer: &dyn Observer) -> Resu
     let own = identity(link, ino)?;
     let Some(holder) = other_holder(link, ino, own)? else { return Ok(()) };
     warn(name, &holder, observer);
+    renew(link, ino)
+}
+
+/// Gives a volume a new identity.
+pub fn renew(link: &mut Link, ino: InodeId) -> Result<()> {
     set(link, ino, host::random::nonzero_u128()?.to_be_bytes())
 }

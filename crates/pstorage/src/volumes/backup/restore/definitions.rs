@@ -31,6 +31,7 @@ fn state_name(state: &State) -> &'static str {
         State::Restored => "restored",
         State::Planned => "planned",
         State::Exists => "exists",
+        State::Skipped => "skipped",
         State::Failed(_) => "failed",
     }
 }
@@ -55,6 +56,9 @@ pub(super) fn print(all: &[RestoredDefinition], observer: &dyn Observer) {
         if let State::Failed(cause) = state {
             observer.warn(&escape::text(&format!("{} `{name}` is not restored: {cause}", kind.name())));
         }
+    }
+    if all.iter().any(|own| own.state == State::Skipped) {
+        observer.warn("the `skipped` ones belong to volumes or directories that this cluster lacks; restore or rename those, and repeat the command");
     }
     for kind in BTreeSet::from_iter(all.iter().filter(|own| own.state == State::Restored).map(|own| own.kind)) {
         kind.start_command()

@@ -122,7 +122,7 @@ pub(super) fn restore(
         return Ok((to_json(&plan, &BTreeMap::new()), Ok(())));
     }
     observer.confirm("Start the restore?")?;
-    let jobs = jobs.map_or(JOBS_DEFAULT, usize::from).min(count);
+    let jobs = plan.jobs(jobs.map_or(JOBS_DEFAULT, usize::from));
     target.set_rate(a.rate.map(|rate| rate.div_ceil(jobs as u64)));
     let errors = Mutex::new(BTreeMap::new());
     let result = cluster.backups().restore_several(target, &plan, (settings, jobs), &|entry, error| {
