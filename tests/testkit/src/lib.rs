@@ -10,6 +10,7 @@ pub mod arguments;
 pub mod background_reader;
 pub mod block_client;
 pub mod block_writer;
+pub mod build_directory;
 pub mod cli;
 pub mod content;
 pub mod dev_cluster;

@@ -152,10 +152,7 @@ pub fn example(package: &str, name: &str) -> Result<PathBuf> {
 }
 
 fn profile_dir() -> Result<PathBuf> {
-    let me = std::env::current_exe().context("failed to locate the current executable")?;
-    // Test programs are one level further down.
-    let dir = me.ancestors().skip(1).find(|dir| !dir.ends_with("deps"));
-    Ok(dir.context("the current executable has no parent directory")?.to_path_buf())
+    crate::build_directory::profile_directory().context("failed to locate the current executable")
 }
 pub(crate) fn target_dir() -> Result<PathBuf> {
     Ok(profile_dir()?.parent().context("the current executable is not in a cargo target directory")?.to_path_buf())

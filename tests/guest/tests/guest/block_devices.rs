@@ -34,7 +34,7 @@ modprobe loop
 #[test]
 #[ignore = "downloads a kernel and boots it; needs `cargo build --package blockdev --examples`"]
 fn ublk_and_nbd_devices_carry_ext4_and_survive_their_daemon() -> Result<()> {
-    let program = std::env::current_exe()?.with_file_name("../examples/map_file");
+    let program = crate::build_directory::profile_directory()?.join("examples/map_file");
     ensure!(program.exists(), "run `cargo build --package blockdev --examples` first");
     let dir = std::env::temp_dir().join(format!("guest-block-devices-{}", std::process::id()));
     let image = Image::build(&dir, &[&program])?;

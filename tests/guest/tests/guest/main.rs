@@ -1,6 +1,8 @@
 //! Checks the guest's drivers, tools, network and migration in one boot.
 
 mod block_devices;
+#[path = "../../../testkit/src/build_directory.rs"]
+mod build_directory;
 mod open_iscsi;
 mod vhost_user;
 

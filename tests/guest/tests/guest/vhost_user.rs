@@ -1,6 +1,6 @@
 //! Boots a guest from a vhost-user disk, and kills, restarts and resizes the server under it.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use guest::{Image, Machine, Options, TIMEOUT};
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -32,8 +32,7 @@ impl Drop for Server {
 
 /// Returns the path of the server, which is rebuilt first under cargo.
 fn server_program() -> Result<PathBuf> {
-    let test = std::env::current_exe()?;
-    let profile = test.ancestors().nth(2).context("the test is not in a cargo target directory")?;
+    let profile = crate::build_directory::profile_directory()?;
     if let Some(cargo) = std::env::var_os("CARGO") {
         let mut build = Command::new(cargo);
         build.args(["build", "--package", "vhost-user", "--example", "vhost_user_file"]);

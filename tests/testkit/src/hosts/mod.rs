@@ -184,6 +184,9 @@ impl Hosts {
 /// harness.
 fn tool() -> Result<PathBuf> {
     let me = std::env::current_exe().context("failed to locate the current executable")?;
-    let Some(deps) = me.parent().filter(|dir| dir.ends_with("deps")) else { return Ok(me) };
-    Some(deps.with_file_name("testkit")).filter(|b| b.is_file()).context("the `testkit` binary is not built")
+    let profile = crate::build_directory::profile_directory()?;
+    if me.parent() == Some(&profile) {
+        return Ok(me);
+    }
+    Some(profile.join("testkit")).filter(|b| b.is_file()).context("the `testkit` binary is not built")
 }

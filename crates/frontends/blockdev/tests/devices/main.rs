@@ -1,5 +1,7 @@
 //! Tests with loop devices, which every test machine offers. The `guest` crate runs the same scripts with ublk and NBD.
 
+#[path = "../../../../../tests/testkit/src/build_directory.rs"]
+mod build_directory;
 mod faults;
 #[allow(dead_code, reason = "other tests use the rest")]
 #[path = "../../../../../tests/testkit/src/prerequisite.rs"]
@@ -32,7 +34,7 @@ impl Drop for WorkDir {
 /// Runs a script in its own mount namespace, so that its mounts end with it and other namespaces do not copy them.
 fn run_script(name: &str, script: &str) {
     let Some(dir) = WorkDir::new(name) else { return };
-    let program = std::env::current_exe().unwrap().with_file_name("../examples/map_file");
+    let program = build_directory::profile_directory().unwrap().join("examples/map_file");
     assert!(program.exists(), "cargo builds the examples with the tests");
     let output = Command::new("unshare")
         .args(["--mount", "sh", "-c", &format!("{}\n{script}", include_str!("prelude.sh"))])

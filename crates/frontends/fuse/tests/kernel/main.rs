@@ -1,5 +1,7 @@
 //! Tests of the FUSE protocol, most of them against the kernel.
 
+#[path = "../../../../../tests/testkit/src/build_directory.rs"]
+mod build_directory;
 mod files;
 mod hostile;
 mod lifecycle;

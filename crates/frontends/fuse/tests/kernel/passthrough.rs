@@ -18,7 +18,7 @@ impl Drop for Running {
 
 #[test]
 fn the_mount_mirrors_the_source_tree() {
-    let program = std::env::current_exe().unwrap().with_file_name("").join("../examples/passthrough");
+    let program = crate::build_directory::profile_directory().unwrap().join("examples/passthrough");
     if !has_fuse() {
         return;
     }

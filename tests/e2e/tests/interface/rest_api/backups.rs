@@ -106,11 +106,10 @@ fn a_directory_is_backed_up_and_restored() -> Result<()> {
     assert_eq!(failed["error"]["kind"], "exists");
     complete(&admin, &restore(r#"{"path": "/tree/file", "destination": "/copy"}"#));
     c.verify("/copy", b"text\n")?;
-    complete(&admin, r#"POST backup-targets/nas/restore {"names": ["/t*"], "suffix": "again"}"#);
-    c.verify("/tree-again/file", b"text\n")?;
     let schedule = r#"PUT backup-schedules/s {"target": "nas", "interval": 86400, "patterns": ["/t*"]}"#;
     assert_eq!(call(&admin, schedule, 201)["directories"], json!(["/tree"]));
-    Ok(())
+    complete(&admin, r#"POST backup-targets/nas/restore {"names": ["/t*"], "suffix": "again"}"#);
+    c.verify("/tree-again/file", b"text\n")
 }
 
 #[test]
