@@ -100,7 +100,7 @@ fn users_tokens_and_keys_are_managed() -> Result<()> {
     b.log_out()?;
     // Only the keyboard is used for this login.
     b.wait_for_text("aside", &["manual", "Read-only"])?;
-    b.type_text(&format!("{}\n", "\t".repeat(14)))?;
+    b.type_text(&format!("{}\n", "\t".repeat(15)))?;
     b.wait_for_text("dialog", &["Log in to manual"])?;
     b.type_text("admin\tthe second password\n")?;
     b.act(

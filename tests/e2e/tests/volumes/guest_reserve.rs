@@ -44,14 +44,20 @@ fn on_terminal(answer: &str, command: &str) -> String {
 #[test]
 fn more_replicas_than_fit_are_a_question_on_a_terminal_and_a_warning_in_a_script() -> Result<()> {
     let c = small_cluster("guard", 2)?;
-    io(&c, "guest", &["write -P 1 0 60M"])?;
+    let wait_for_data = |mib: usize| {
+        c.wait_status("the data", |s| {
+            let servers = s["report"]["cs"].as_array().into_iter().flatten();
+            servers.filter_map(|cs| cs["allocated"].as_u64()).sum::<u64>() >= (mib * MIB) as u64
+        })
+    };
     c.sh("head -c 1M /dev/urandom >data; pstorage fs mkdir /d; pstorage fs put data /d/file")?;
-    c.wait_status("the data", |s| {
-        let servers = s["report"]["cs"].as_array().into_iter().flatten();
-        servers.filter_map(|cs| cs["allocated"].as_u64()).sum::<u64>() >= 61 * MIB as u64
-    })?;
+    wait_for_data(1)?;
+    // This comes first, because the guest's chunks may fill one of the servers.
     let fitting = c.run("attr set -p -R /d replicas=2:1")?;
     ensure!(fitting.stderr.starts_with("setting replicas=2:1 on `/d` needs about 1.0 MiB"), "{}", fitting.stderr);
+    wait_for_data(2)?;
+    io(&c, "guest", &["write -P 1 0 60M"])?;
+    wait_for_data(62)?;
 
     let set = "volume set guest --replicas 2:1 --iops 5000";
     let asked = c.sh(&format!("! {}", on_terminal("n", set)))?;

@@ -372,7 +372,8 @@ fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
         })
     };
     let absent = ask(ChunkId(999), 1).unwrap();
-    assert!(absent.ended && absent.given_up && absent.copy == ReplicaId::NONE);
+    // Its initial replica has never been written, so nothing is lost.
+    assert!(absent.ended && !absent.given_up && absent.copy == ReplicaId::NONE);
     w.hold_disks = true;
     for id in 0..300 {
         w.send(HOLDER, 1, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id }));

@@ -53,7 +53,11 @@ fn ensure_equal(c: &ManualCluster, first: &str, second: &str) -> Result<()> {
 /// Creates `v` with data on the doomed server, and its snapshot `one`. A csnap store stays on the other server.
 fn create_on_doomed_server(c: &ManualCluster, engine: &str) -> Result<()> {
     c.sh(&format!("pstorage volume create v --size 2M; pstorage volume snapshot --engine {engine} v@empty"))?;
-    c.ok("volume set v --tier 1")?;
+    c.sh("pstorage jobs pause relocate; pstorage volume set v --tier 1")?;
+    if engine == "csnap" {
+        c.ok("attr set -p -R /.snapshots tier=0")?;
+    }
+    c.ok("jobs resume relocate")?;
     io(c, "v", "-c 'write -P 1 0 2M'")?;
     c.sh("pstorage volume snapshot v@one; pstorage volume send v@one >one.stream").map(drop)
 }
