@@ -361,6 +361,18 @@ fn an_inspection_reports_lost_blocks_and_waits_for_unreachable_members() {
 }
 
 #[test]
+fn an_inspection_reports_an_absent_replica_that_may_have_been_written() {
+    let mut w = World::new(&[1]);
+    assert!(!inspect(&mut w, 1, 1).given_up);
+    w.cut_power(1);
+    w.absent_mark = CHUNK;
+    w.start(1);
+    w.run(ms(700));
+    let lost = inspect(&mut w, 1, 2);
+    assert!(lost.given_up && lost.copy == ReplicaId::NONE, "{lost:?}");
+}
+
+#[test]
 fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
     let mut w = filled(4);
     let mut ask = |chunk, id| {
