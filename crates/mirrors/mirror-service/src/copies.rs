@@ -23,8 +23,7 @@ pub(crate) fn spare_name(wanted: &str) -> Result<String> {
 
 /// Returns the space for new copies with this much data, which get the layout of the directory of the volumes.
 pub(crate) fn estimate(link: &mut Link, bytes: u64) -> Result<Option<Estimate>> {
-    let parent = volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(session::files::ROOT);
-    let layout = volumes::by_inode(link, parent)?.layout;
+    let layout = volumes::default_layout(link)?;
     Ok(guard::estimate_new_data(link, layout, bytes))
 }
 

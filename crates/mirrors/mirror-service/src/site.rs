@@ -328,7 +328,7 @@ impl Site for ClusterSite<'_> {
     }
 
     fn check_changeable(&mut self) -> Result<()> {
-        require_level(self.link()?, MEMBERSHIP_LEVEL, "a change of a mirror's volumes")
+        store::check_changeable(self.link()?)
     }
 
     fn is_in_scope(&self, name: &str) -> bool {

@@ -157,11 +157,12 @@ pub(crate) fn read(link: &mut Link, name: &str, ino: InodeId) -> Result<Mirror> 
 
 /// Fails if a host of this cluster may be unable to read the record.
 pub(crate) fn check_level(link: &mut Link, mirror: &Mirror) -> Result<()> {
-    if mirror.has_changed_members() {
-        require_level(link, MEMBERSHIP_LEVEL, "a change of a mirror's volumes")
-    } else {
-        Ok(())
-    }
+    if mirror.has_changed_members() { check_changeable(link) } else { Ok(()) }
+}
+
+/// Fails if a host of this cluster may be unable to follow a change of a mirror's volumes.
+pub(crate) fn check_changeable(link: &mut Link) -> Result<()> {
+    require_level(link, MEMBERSHIP_LEVEL, "a change of a mirror's volumes")
 }
 
 pub(crate) fn create(link: &mut Link, name: &str, mirror: &Mirror) -> Result<()> {

@@ -31,7 +31,7 @@ use session::monitor::Connection;
 use session::{bail_as, ensure_as, error_as};
 use std::ops::Range;
 use std::time::{Duration, Instant};
-use types::InodeId;
+use types::{InodeId, Layout};
 use volume::Limits;
 use wire::description::SessionDescription;
 use wire::locks::{LockResult, TO_END};
@@ -52,6 +52,12 @@ pub const DELETED_CLAIM_SUFFIX: &str = ".deleted";
 /// Whether one of the [`lock_holders`] is a process on this host.
 pub(crate) fn is_on_this_host(holder: &str) -> bool {
     SessionDescription::parse(holder).host == session::host_name()
+}
+
+/// Returns the layout that a new volume inherits.
+pub fn default_layout(link: &mut Link) -> Result<Layout> {
+    let parent = directory(link, DIRECTORY)?.unwrap_or(files::ROOT);
+    Ok(by_inode(link, parent)?.layout)
 }
 
 pub fn find(link: &mut Link, name: &str) -> Result<Option<VolumeFile>> {

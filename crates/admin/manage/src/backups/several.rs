@@ -11,7 +11,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use terminal::escape;
-use types::Layout;
 use volume_admin::budget::Estimate;
 use volume_admin::budget::guard::{Accuracy, Need, Work, estimate_new_data};
 use volume_admin::volumes;
@@ -279,8 +278,7 @@ fn estimate(
     sums: BTreeMap<Vec<String>, u64>,
     settings: &Settings,
 ) -> anyhow::Result<Option<Estimate>> {
-    let parent = volumes::directory(link, wire::volume::DIRECTORY)?.unwrap_or(session::files::ROOT);
-    let default: Layout = volumes::by_inode(link, parent)?.layout;
+    let default = volumes::default_layout(link)?;
     let mut all: Option<Estimate> = None;
     for (attributes, bytes) in sums {
         let layout =

@@ -3,7 +3,7 @@
 use super::super::{Output, backup_json, time_of};
 use super::Restore;
 use anyhow::{Result, ensure};
-use manage::backups::{JOBS_DEFAULT, PlannedRestore, Presence, RestorePlan, Target, Wanted, short_id};
+use manage::backups::{JOBS_DEFAULT, JOBS_MAX, PlannedRestore, Presence, RestorePlan, Target, Wanted, short_id};
 use manage::volumes::Settings;
 use manage::{Cluster, Observer};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub(super) struct Several {
     #[arg(long)]
     suffix: Option<String>,
     /// How many to restore at a time. The default is 4.
-    #[arg(long, value_name = "1..16", value_parser = clap::value_parser!(u8).range(1..=16))]
+    #[arg(long, value_name = "1..16", value_parser = clap::value_parser!(u8).range(1..=JOBS_MAX as i64))]
     jobs: Option<u8>,
     /// Only show the plan and the space that it needs.
     #[arg(long)]
