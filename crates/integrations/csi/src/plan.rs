@@ -11,4 +11,5 @@ pub mod manifests;
 pub mod names;
 pub mod page;
 pub mod parameters;
+pub mod pod_volumes;
 pub mod release;

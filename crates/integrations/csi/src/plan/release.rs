@@ -1,6 +1,6 @@
 //! Decides which pods and volumes of a failed node Kubernetes should let go of.
 
-use super::names;
+use super::{names, pod_volumes};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -69,7 +69,7 @@ enum Use<'a> {
     /// It cannot write, so nothing has to be fenced.
     Reading,
     Directory,
-    /// The volume is a host path, or of another driver.
+    /// It may write a host path, or a volume of another driver.
     Foreign,
 }
 
@@ -84,30 +84,29 @@ impl<'a> Claims<'a> {
         Claims(bound_volumes(driver, persistent_volumes).filter_map(entry).collect())
     }
 
-    /// Returns the name and the use of each of a pod's persistent volumes.
+    /// Returns the name and the use of each of a pod's volumes that belongs to the driver, or that it may write.
     fn of(&self, pod: &Value) -> Vec<(String, Use<'a>)> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (namespace, pod_name) = (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
-        let persistent = items(&pod["spec"]["volumes"]).iter().filter(|volume| {
-            !["configMap", "secret", "projected", "downwardAPI", "emptyDir", "image"]
-                .iter()
-                .any(|kind| volume.get(kind).is_some())
-        });
         let find = |volume: &Value| {
             let claim = match volume.get("ephemeral") {
                 Some(_) => format!("{pod_name}-{}", text(&volume["name"])),
                 None => text(&volume["persistentVolumeClaim"]["claimName"]),
             };
-            let Some(spec) = self.0.get(&(namespace.as_str(), claim.as_str())).copied() else { return Use::Foreign };
-            match spec["csi"]["volumeHandle"].as_str().unwrap_or_default() {
+            let may_write = pod_volumes::may_write(pod, volume);
+            let Some(spec) = self.0.get(&(namespace.as_str(), claim.as_str())).copied() else {
+                return may_write.then_some(Use::Foreign);
+            };
+            Some(match spec["csi"]["volumeHandle"].as_str().unwrap_or_default() {
                 // The kubelet passes the first mode to the driver.
                 _ if spec["accessModes"][0] == "ReadOnlyMany" => Use::Reading,
                 id if !names::is_directory(id) => Use::Volume(id),
-                _ if volume["persistentVolumeClaim"]["readOnly"] == true => Use::Reading,
-                _ => Use::Directory,
-            }
+                _ if may_write => Use::Directory,
+                _ => Use::Reading,
+            })
         };
-        persistent.map(|volume| (text(&volume["name"]), find(volume))).collect()
+        let volumes = items(&pod["spec"]["volumes"]).iter();
+        volumes.filter_map(|volume| Some((text(&volume["name"]), find(volume)?))).collect()
     }
 }
 
@@ -207,9 +206,15 @@ mod tests {
     fn pod(owner: &str, claims: &str) -> Value {
         let volumes =
             claims.split(' ').map(|claim| json!({ "name": claim, "persistentVolumeClaim": { "claimName": claim } }));
+        let zone = json!({ "name": "zone", "hostPath": { "path": "/etc/localtime" } });
+        let mounts = claims.split(' ').map(|claim| json!({ "name": claim }));
+        let mounts = Vec::from_iter(mounts.chain([json!({ "name": "zone", "readOnly": true })]));
         json!({
             "metadata": { "namespace": "n", "ownerReferences": [{ "kind": owner, "controller": !owner.is_empty() }] },
-            "spec": { "volumes": Vec::from_iter(volumes.chain([json!({ "projected": {} })])) },
+            "spec": {
+                "volumes": Vec::from_iter(volumes.chain([json!({ "projected": {} }), zone])),
+                "containers": [{ "volumeMounts": mounts }],
+            },
         })
     }
 

@@ -42,11 +42,12 @@ for claim in data:ReadWriteOnce shared:ReadOnlyMany; do
 done
 pod() {
 	create "{apiVersion: v1, kind: Pod, metadata: {name: $1, ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: s,
-		uid: '1', controller: true}]}, spec: {nodeName: a, containers: [{name: c, image: none}], volumes: [$2]}}"
+		uid: '1', controller: true}]}, spec: {nodeName: a, containers: [{name: c, image: none, volumeMounts: [$3]}], volumes: [$2]}}"
 }
 reader='{name: shared, persistentVolumeClaim: {claimName: shared}}'
-pod moved "{name: data, persistentVolumeClaim: {claimName: data}}, $reader"
-pod kept "{name: local, hostPath: {path: /srv}}, $reader"
+pod moved "{name: data, persistentVolumeClaim: {claimName: data}}, {name: zone, hostPath: {path: /etc/localtime}}, $reader" \
+	'{name: zone, mountPath: /etc/localtime, readOnly: true}'
+pod kept "{name: local, hostPath: {path: /srv}}, $reader" '{name: local, mountPath: /srv}'
 create '{apiVersion: v1, kind: Node, metadata: {name: a}, spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}'
 create '{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: a, namespace: kube-node-lease}}'
 set_status node/a '{"volumesInUse":["kubernetes.io/csi/csi.pstorage^k8s-data"]}'
