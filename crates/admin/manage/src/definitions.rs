@@ -14,7 +14,7 @@ pub use saved::SavedMetadata;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
     BackupSchedule,
-    /// A quota, a snapshot schedule, a snapshot limit, or the backup schedule that a volume names.
+    /// A quota, a snapshot schedule, a snapshot limit, a Kubernetes claim, or the backup schedule that a volume names.
     Setting,
     IscsiTarget,
     Share,

@@ -1,7 +1,8 @@
-//! Restores the quotas, schedules and snapshot limits of the volumes and directories that exist again.
+//! Restores the quotas, schedules, snapshot limits and Kubernetes claims of the volumes and directories that exist again.
 
 use super::{Kind, Restorer, State};
 use crate::Result;
+use crate::volumes::{Claim, claims};
 use session::files::ROOT;
 use session::link::Link;
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use types::retention::Retention;
 use volume_admin::snapshots::interval::interval_text;
 use volume_admin::snapshots::native;
 use volume_admin::volumes;
+use wire::attributes::CLAIM;
 use wire::details::Usage;
 use wire::file_snapshots::{self, Change, FullPolicy};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
@@ -23,6 +25,7 @@ enum Setting {
     SnapshotSchedule(u64, Retention),
     SnapshotLimit(Option<u64>, FullPolicy),
     BackupSchedule(String),
+    Claim(Box<Claim>),
 }
 
 /// Answers a query in the saved metadata, or in the cluster.
@@ -37,6 +40,7 @@ impl Setting {
             Setting::SnapshotSchedule(interval, _) => format!("snapshots every {}", interval_text(*interval)),
             Setting::SnapshotLimit(..) => "snapshot limit".into(),
             Setting::BackupSchedule(_) => "backup schedule".into(),
+            Setting::Claim(_) => "Kubernetes claim".into(),
         }
     }
 
@@ -59,6 +63,7 @@ impl Setting {
                 native::change(link, Change::Configure { ino, size_limit: Some(limit), when_full: Some(policy) })?;
             }
             Setting::BackupSchedule(ref name) => volumes::backups::set_schedule(link, ino, Some(name))?,
+            Setting::Claim(ref claim) => claims::write(link, ino, claim)?,
         }
         Ok(())
     }
@@ -71,6 +76,9 @@ fn settings_of(query: Query, ino: InodeId, kind: FileKind) -> anyhow::Result<BTr
         all.extend(quotas(query, ino)?);
     } else if let Ok(MetaOutcome::Body(name)) = query(MetaOp::Getxattr { ino, name: VOLUME_SCHEDULE_XATTR.into() })? {
         all.push(Setting::BackupSchedule(String::from_utf8_lossy(&name).into()));
+    }
+    if let Ok(MetaOutcome::Body(record)) = query(MetaOp::Getxattr { ino, name: CLAIM.name.into() })? {
+        all.extend(serde_json::from_slice(&record).ok().map(Setting::Claim));
     }
     Ok(all.into_iter().map(|setting| (setting.title(), setting)).collect())
 }
