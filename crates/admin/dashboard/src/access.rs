@@ -124,6 +124,7 @@ pub struct Access {
     observer: Arc<Observer>,
     tokens: Arc<Tokens>,
     users: Arc<Users>,
+    has_tls_proxy: bool,
     sessions: Mutex<VecDeque<Session>>,
     attempts: Mutex<Attempts>,
     /// Hashing a password takes much memory, so only one is checked at a time.
@@ -131,9 +132,19 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn new(cluster: Arc<Cluster>, observer: Arc<Observer>, tokens: Arc<Tokens>, users: Arc<Users>) -> Access {
+    pub fn new(
+        cluster: Arc<Cluster>,
+        observer: Arc<Observer>,
+        tokens: Arc<Tokens>,
+        users: Arc<Users>,
+        has_tls_proxy: bool,
+    ) -> Access {
         let (sessions, attempts, password_check) = Default::default();
-        Access { cluster, observer, tokens, users, sessions, attempts, password_check }
+        Access { cluster, observer, tokens, users, has_tls_proxy, sessions, attempts, password_check }
+    }
+
+    pub fn is_login_possible(&self, request: &Request) -> bool {
+        require_private(request, self.has_tls_proxy).is_ok()
     }
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
@@ -143,7 +154,7 @@ impl Access {
 
     /// `hash` is a [`credential`], which may be that of an earlier request.
     pub fn user_with(&self, hash: &str, request: &Request) -> Result<User, Failure> {
-        require_private(request)?;
+        require_private(request, self.has_tls_proxy)?;
         let is_current = |session: &&Session| session.hash == hash && session.started.elapsed() < SESSION_LIFETIME;
         let session = lock(&self.sessions).iter().find(is_current).map(|session| session.user.clone());
         let user = match session {
@@ -212,7 +223,7 @@ impl Access {
 
     /// Returns the secret of a new session.
     pub fn log_in(&self, request: &Request) -> Result<(String, User), Failure> {
-        require_private(request)?;
+        require_private(request, self.has_tls_proxy)?;
         let (credentials, from) = (request.json::<Credentials>()?, request.peer.ip);
         lock(&self.attempts).try_login(host::clock::now(), from, credentials.user.as_deref()).map_err(|wait| {
             let seconds = wait.as_millis().div_ceil(1000);
@@ -296,9 +307,14 @@ fn is_diagnostic(request: &Request) -> bool {
     path == "/api/v1/session" || request.is_read() && (PATHS.contains(&path) || path.starts_with("/api/v2/operations"))
 }
 
-fn require_private(request: &Request) -> Result<(), Failure> {
-    let message = "logins from other hosts need TLS; run `pstorage web expose`, or use an SSH tunnel";
-    if request.peer.is_private { Ok(()) } else { Err(Failure::new(403, message)) }
+/// A client that forges the proxy's header exposes only its own credentials.
+fn require_private(request: &Request, has_tls_proxy: bool) -> Result<(), Failure> {
+    let message = match overview::pods::is_in_pod() {
+        true => "logins need TLS; set `dashboard.tlsSecret` or `dashboard.ingress`, or use `kubectl port-forward`",
+        false => "logins from other hosts need TLS; run `pstorage web expose`, or use an SSH tunnel",
+    };
+    let is_proxied_tls = has_tls_proxy && request.header("x-forwarded-proto") == Some("https");
+    if request.peer.is_private || is_proxied_tls { Ok(()) } else { Err(Failure::new(403, message)) }
 }
 
 /// An IP address cannot be rebound, and neither can `localhost`.
@@ -348,6 +364,16 @@ mod tests {
         assert!(local(&["Host: localhost:2520"]) && local(&["Host: [::1]:2520"]) && local(&["Host: 127.1.2.3"]));
         assert!(!local(&["Host: rebound.example"]) && !local(&["Host: localhost", "X-Forwarded-For: 192.0.2.1"]));
         let remote = request(Peer { ip: [192, 0, 2, 1].into(), is_private: false }, "GET /", &["Host: localhost"], "");
-        assert!(!is_local(&remote) && require_private(&remote).unwrap_err().status == 403);
+        assert!(!is_local(&remote) && require_private(&remote, false).unwrap_err().status == 403);
+    }
+
+    #[test]
+    fn a_proxy_vouches_for_tls_only_if_it_is_configured() {
+        let proxy = Peer { ip: [192, 0, 2, 1].into(), is_private: false };
+        let passes = |header, has_proxy| require_private(&request(proxy, "GET /", &[header], ""), has_proxy).is_ok();
+        assert!(passes("X-Forwarded-Proto: https", true));
+        assert!(!passes("X-Forwarded-Proto: https", false));
+        assert!(!passes("X-Forwarded-Proto: http", true));
+        assert!(!passes("Host: a", true));
     }
 }

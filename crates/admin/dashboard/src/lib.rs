@@ -46,6 +46,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub struct Config {
     pub listen: SocketAddr,
     pub tls: Option<Tls>,
+    /// A reverse proxy ends TLS, and marks the requests that it has received that way.
+    pub has_tls_proxy: bool,
     /// Reading needs a login too.
     pub requires_login: bool,
     /// A token that only this server accepts, besides those of the cluster.
@@ -63,7 +65,7 @@ pub struct Dashboard {
 
 impl Dashboard {
     pub fn start(cluster: Arc<Cluster>, config: Config) -> Result<Dashboard> {
-        let Config { listen, tls, requires_login, own_token, state_dir } = config;
+        let Config { listen, tls, has_tls_proxy, requires_login, own_token, state_dir } = config;
         let socket = TcpListener::bind(listen).with_context(|| format!("failed to listen on {listen}"))?;
         let (scheme, address) = (if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
         let readers = match requires_login {
@@ -83,7 +85,7 @@ impl Dashboard {
         let users = Arc::new(users::Users::new(cluster.management(), tokens.clone()));
         let audit = Arc::new(audit::Audit::new(cluster.management()));
         let site = Arc::new(Site {
-            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), users.clone()),
+            access: Access::new(cluster.clone(), observer.clone(), tokens.clone(), users.clone(), has_tls_proxy),
             audit: audit.clone(),
             observer,
             notifications,

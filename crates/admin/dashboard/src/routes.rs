@@ -117,7 +117,7 @@ impl Site {
                 "has_scope": user.as_ref().is_some_and(|user| user.scope().is_some()),
                 "has_users": self.access.has_users(),
                 "login_required": self.access.requires_login_for_api(request, readers),
-                "login_possible": request.peer.is_private,
+                "login_possible": self.access.is_login_possible(request),
                 "has_password": self.cluster.password_id().is_some(),
             })),
             ("POST", ["downloads"]) => downloads::issue_ticket(self, request),

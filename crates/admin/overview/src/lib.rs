@@ -25,6 +25,7 @@ pub mod nodes;
 pub mod page;
 mod paths;
 mod plural;
+pub mod pods;
 pub mod power_loss;
 pub mod preference;
 mod racks;

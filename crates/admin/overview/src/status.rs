@@ -14,7 +14,7 @@ use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
 use terminal::compat;
 
-/// The result depends only on the arguments, so the simulator can check it against what really happens.
+/// Outside a pod, the result depends only on the arguments, so the simulator can check it against what really happens.
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let advice = Advice { cluster: name, snapshot };
     let mut verdict = evaluate_servers(advice);
@@ -46,6 +46,7 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     crate::native_snapshots::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
     crate::affected::add_volumes(snapshot, &mut verdict.warnings);
+    crate::pods::adapt(&mut verdict.warnings);
     verdict
 }
 

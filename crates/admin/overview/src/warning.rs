@@ -31,6 +31,8 @@ pub struct Warning {
     pub step: Option<Step>,
     /// What the remedy asks for if the disk or the host is lost.
     pub step_if_lost: Option<Step>,
+    /// The sentence of the remedy that describes `step_if_lost`.
+    text_if_lost: Option<String>,
     parts: Vec<Part>,
     /// What tells it from other warnings with its code. If it covers several subjects, each has a finding of its own.
     subjects: Vec<(String, Option<String>)>,
@@ -49,6 +51,7 @@ impl Warning {
             remedy: None,
             step: None,
             step_if_lost: None,
+            text_if_lost: None,
             parts: Vec::new(),
             subjects: Vec::new(),
             volumes: Vec::new(),
@@ -75,9 +78,22 @@ impl Warning {
 
     /// Appends a sentence to the remedy, for the case that the disk or the host is lost.
     pub(crate) fn if_lost(mut self, remedy: Remedy) -> Warning {
+        self.text_if_lost = Some(remedy.text.clone());
         self.remedy = Some(Vec::from_iter(self.remedy.into_iter().chain([remedy.text])).join(". "));
         remedy.step.iter().for_each(|step| self.assert_names(step));
         Warning { step_if_lost: remedy.step, ..self }
+    }
+
+    /// Describes the steps in other words, if `describe` has some for the first.
+    pub(crate) fn reword_steps(&mut self, describe: impl Fn(&Step) -> Option<String>) {
+        let Some(first) = self.step.as_ref().and_then(&describe) else { return };
+        let if_lost = self.step_if_lost.as_ref().and_then(&describe).map(|text| format!("If it is lost: {text}"));
+        let if_lost = if_lost.or_else(|| self.text_if_lost.clone());
+        self.remedy = Some(Vec::from_iter([first].into_iter().chain(if_lost)).join(". "));
+    }
+
+    pub(crate) fn reword_finding(&mut self, finding: &str) {
+        self.finding = finding.into();
     }
 
     fn assert_names(&self, step: &Step) {

@@ -58,6 +58,9 @@ pub struct Web {
     /// The certificate's private key.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
+    /// Accept logins through a reverse proxy that ends TLS, and that sets `X-Forwarded-Proto: https`.
+    #[arg(long)]
+    tls_proxy: bool,
     /// Require a login for reading too, including /metrics.
     #[arg(long)]
     require_login: bool,
@@ -182,13 +185,20 @@ fn serve(at: &ClusterSpec, a: &Web) -> Result<()> {
         .map(|(certificate, key)| Tls::load(certificate, key))
         .transpose()?;
     ensure!(
-        tls.is_some() || !(is_exposed && a.require_login),
+        tls.is_some() || a.tls_proxy || !(is_exposed && a.require_login),
         "other hosts could not log in, because that needs TLS; add --tls-cert and --tls-key"
     );
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let hangup = net::HangupFlag::install().context("failed to install signal handlers")?;
     let state_dir = a.state_dir.clone();
-    let config = Config { listen, tls: tls.clone(), requires_login: a.require_login, own_token: None, state_dir };
+    let config = Config {
+        listen,
+        tls: tls.clone(),
+        has_tls_proxy: a.tls_proxy,
+        requires_login: a.require_login,
+        own_token: None,
+        state_dir,
+    };
     let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     if is_exposed && !a.require_login {
         eprintln!(
@@ -221,8 +231,14 @@ fn serve(at: &ClusterSpec, a: &Web) -> Result<()> {
 pub fn start_for_dev(at: &ClusterSpec, listen: SocketAddr, dir: &Path) -> Result<(Dashboard, String)> {
     manage::Cluster::new(at.clone()).web_tokens().discard_old(DEV_TOKEN)?;
     let (token, secret) = web_tokens::generate(DEV_TOKEN, &WebTokenOptions::default())?;
-    let config =
-        Config { listen, tls: None, requires_login: false, own_token: Some(token), state_dir: Some(dir.into()) };
+    let config = Config {
+        listen,
+        tls: None,
+        has_tls_proxy: false,
+        requires_login: false,
+        own_token: Some(token),
+        state_dir: Some(dir.into()),
+    };
     let dashboard = Dashboard::start(Arc::new(Cluster::open(at, auth::is_password)?), config)?;
     let url = format!("{}/#token={secret}", dashboard.url(None));
     Ok((dashboard, url))
