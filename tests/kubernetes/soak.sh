@@ -4,16 +4,21 @@ set -Eeuo pipefail
 shopt -s nullglob inherit_errexit
 export LC_ALL=C
 
+# These steps also work without the CSI driver.
+readonly CHART_STEPS=(rendering refusals admission gitops values guides replace-pool restore)
 # Each name stands for a function step_NAME. The cluster limits its events about a server, so `delete-pods` is the first fault.
-readonly STEPS=(images install status helm-test capacity zones idle shared postgres delete-pods upgrade drains node-loss
+STEPS=(images install status helm-test capacity zones idle shared postgres delete-pods upgrade drains node-loss
     two-drains override controllers delayed-upgrade reinstall rebuild maintenance new-addresses reinstall-node replace-node
-    second-release)
+    second-release "${CHART_STEPS[@]}")
 
 usage() {
     cat >&2 <<END
 Usage: soak.sh                 Create a cluster, run all steps, and remove the cluster
        soak.sh --until STEP    The same, but stop after this step
        soak.sh DIR [STEP...]   Run all or some steps in a cluster from \`cluster.sh up DIR\`, and leave it running
+
+With --without-driver as the first argument, it needs no sidecars, and runs only \`images\`, \`install\` and the steps from
+\`${CHART_STEPS[0]}\` on. PostgreSQL then runs outside the nodes, on a mount of the storage.
 
 Steps; \`NAME..\` means that step and all later ones, and \`..NAME\` that step and all earlier ones:
 $(fold -sw 110 <<<"${STEPS[*]}" | sed 's/^/  /')
@@ -32,7 +37,7 @@ chart=$repository/package/helm/pstorage
 patience=${PSTORAGE_SOAK_PATIENCE:-300}
 poll_interval=2
 source "$here/harness/common.sh"
-for part in report queries claims database installation footprint restarts nodes recovery; do
+for part in report queries claims database installation footprint restarts nodes recovery rendering values backups; do
     source "$here/soak/$part.sh"
 done
 
@@ -67,6 +72,10 @@ finish() {
 main() {
     local start
     selected=() owns_cluster=false step=setup
+    if [[ ${1:-} == --without-driver ]]; then
+        source "$here/soak/without-driver.sh"
+        shift
+    fi
     if [[ $# == 2 && $1 == --until ]]; then
         select_steps "..$2"
         shift 2

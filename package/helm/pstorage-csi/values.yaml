@@ -1,3 +1,5 @@
+# docs/reference/chart-values.md says what a change of each value does to a running release.
+
 # The name of the pstorage cluster, and the address of at least one of its metadata servers. The driver learns the others.
 cluster: ""
 bootstrap: []
@@ -72,6 +74,7 @@ controller:
   volumeMounts: []
 
 node:
+  # k0s has /var/lib/k0s/kubelet, and MicroK8s has /var/snap/microk8s/common/var/lib/kubelet.
   kubeletDir: /var/lib/kubelet
   # ublk, nbd or loop. The default is the first that the kernel offers, but nbd if ublk devices cannot grow, as before Linux 6.16.
   driver: ""

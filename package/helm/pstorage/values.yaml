@@ -1,3 +1,5 @@
+# docs/reference/chart-values.md says what a change of each value does to a running release.
+
 # The name of the pstorage cluster. The default is the release's name. A new installation with the same name adopts the data on the nodes.
 cluster: ""
 # Volumes are named PREFIX-*. The prefix cannot change.
@@ -24,7 +26,9 @@ storage:
   maintenance: 30m
   # How long after the deletion of a Node its servers are replaced.
   replaceAfter: 10m
-  # These three choose the nodes that store data.
+  # The keys of further taints that count as a cordon. Those of EKS, GKE, Karpenter and the Cluster Autoscaler always do.
+  drainTaints: []
+  # These three choose the nodes that store data. Remove a node's host from the cluster before you exclude that node.
   nodeSelector: {}
   affinity: {}
   tolerations: []
@@ -50,9 +54,18 @@ dashboard:
   # Use "[::]" for IPv6 pods.
   listen: 0.0.0.0
   # Otherwise every pod can read the status and the names of volumes and claims. Actions always need a login.
+  # It needs tlsSecret or ingress.
   requireLogin: false
-  # An existing Secret of the type kubernetes.io/tls. Without one, logins work only through `kubectl port-forward`.
+  # An existing Secret of the type kubernetes.io/tls. Without it or an Ingress, logins work only through `kubectl port-forward`.
   tlsSecret: ""
+  # An Ingress that ends TLS. Its controller must set the header X-Forwarded-Proto, as the usual ones do.
+  ingress:
+    enabled: false
+    host: ""
+    className: ""
+    # The Ingress's certificate. The default is that of its controller.
+    tlsSecret: ""
+    annotations: {}
   service:
     type: ClusterIP
     annotations: {}
@@ -66,6 +79,23 @@ dashboard:
   podLabels: {}
   resources:
     requests: {cpu: 10m, memory: 32Mi}
+
+# Closes the dashboard and the controller's metrics to other pods. `kubectl port-forward` keeps working.
+networkPolicy:
+  enabled: false
+  # The peers that may connect, such as [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}].
+  from: []
+# A ValidatingAdmissionPolicy keeps the storage account from creating privileged pods. Disable it if a webhook adds volumes to all pods.
+admissionPolicy: true
+
+# A target or a schedule that you take out of these values stays in use, until `pstorage backup` removes it.
+backups:
+  # Such as {offsite: {location: "s3:https://s3.example.org/bucket", secret: offsite, hostStyle: false}}. The Secret has the entry
+  # `password`, for S3 also AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and optionally other AWS_* variables, HTTPS_PROXY and ca.crt.
+  targets: {}
+  # Such as {daily: {every: 1d, keep: "7d,12mo"}}. The other options of `pstorage backup schedule set` are target, at, keepWithin, rate,
+  # readBack, exclude and together. A schedule covers all claims unless it has `include`, and the metadata unless `metadata` is false.
+  schedules: {}
 
 # The first two are created if the Prometheus operator's CRDs exist when the chart is installed or upgraded. The rules and the Grafana
 # dashboard cover all clusters, so a second release can disable them.
@@ -90,6 +120,7 @@ monitoring:
 # Unless it exists, it is created with the entry `default`. Uninstalling leaves it in place.
 encryptionSecret: ""
 # An existing Secret with files from /etc/pstorage/backup-targets. The controller restores claims from those targets.
+# The default is to restore from backups.targets.
 backupTargetsSecret: ""
 
 # Provide ReadWriteMany file systems.
@@ -108,7 +139,7 @@ releaseStaleAttachments: true
 # Create a ResourceQuota that admits the priority classes system-*. GKE needs one outside kube-system, and gets it without this value.
 priorityQuota: false
 
-# The image from `cargo xtask image`. The default tag is the chart's appVersion.
+# The image from the Dockerfile, or from `cargo xtask image`. The default tag is the chart's appVersion.
 image:
   repository: localhost/pstorage
   tag: ""
@@ -151,6 +182,7 @@ controller:
   volumeMounts: []
 
 node:
+  # k0s has /var/lib/k0s/kubelet, and MicroK8s has /var/snap/microk8s/common/var/lib/kubelet.
   kubeletDir: /var/lib/kubelet
   # ublk, nbd or loop. The default is the first that the kernel offers, but nbd if ublk devices cannot grow, as before Linux 6.16.
   driver: ""

@@ -3,12 +3,14 @@
 readonly POSTGRES_POD=/api/v1/namespaces/default/pods/postgres-0
 writer=
 
+start_postgres() { kubectl apply --validate=false -f "$here/soak/postgres.yaml"; }
+postgres_address() { api $POSTGRES_POD | grep -oP '"podIP": ?"\K[^"]+'; }
 postgres_node() { api $POSTGRES_POD | jq -er .spec.nodeName; }
 
 # Keepalives end the connection to a dead node, but not one whose commit waits for the storage.
 sql() {
     local address
-    address=$(api $POSTGRES_POD | grep -oP '"podIP": ?"\K[^"]+') || return
+    address=$(postgres_address) || return
     cluster client psql -XqAt -v ON_ERROR_STOP=1 "$@" \
         "host=$address user=postgres connect_timeout=3 keepalives_idle=2 keepalives_interval=1 tcp_user_timeout=8000"
 }
@@ -38,7 +40,7 @@ keep_postgres_logs() {
 # Starts PostgreSQL and the writer, unless they run. The writer continues through the following steps.
 start_database() {
     if [[ -z $writer ]]; then
-        kubectl apply --validate=false -f "$here/soak/postgres.yaml"
+        start_postgres
         eventually "PostgreSQL to answer" sql -c 'CREATE EXTENSION IF NOT EXISTS amcheck' \
             -c 'CREATE TABLE IF NOT EXISTS written (id uuid PRIMARY KEY, filler text)'
         touch "$state/acknowledged"

@@ -2,13 +2,17 @@
 
 # Fails before anything slow has started.
 find_images() {
+    find_sidecar_images
+    image=${PSTORAGE_IMAGE:-$(cd "$repository" && cargo xtask image --quick | tail -1)}
+    [[ -f $image ]] || die "$image does not exist; set PSTORAGE_IMAGE to an archive from \`cargo xtask image\`"
+}
+
+find_sidecar_images() {
     if [[ ! -d ${PSTORAGE_SIDECAR_IMAGES:-} ]] || ! compgen -G "$PSTORAGE_SIDECAR_IMAGES/*.tar" >/dev/null; then
         die "the test cluster reaches no registry. Save each of these images with \`docker save -o NAME.tar IMAGE\`,
 and set PSTORAGE_SIDECAR_IMAGES to the directory of the archives:
 $(grep -ohE 'registry\.k8s\.io/[^" ]+' "$repository"/package/helm/*/values.yaml | sort -u)"
     fi
-    image=${PSTORAGE_IMAGE:-$(cd "$repository" && cargo xtask image --quick | tail -1)}
-    [[ -f $image ]] || die "$image does not exist; set PSTORAGE_IMAGE to an archive from \`cargo xtask image\`"
 }
 
 step_images() {

@@ -25,7 +25,13 @@ pods_path() {
 
 nodes() { api /api/v1/nodes | jq -r '.items[].metadata.name'; }
 
-pstorage() { cluster client timeout 60 kubectl -n $NAMESPACE exec "ds/$release-storage" -c storage -- pstorage "$@"; }
+pstorage() { cluster client timeout "${command_limit:-60}" kubectl -n $NAMESPACE exec "ds/$release-storage" -c storage -- pstorage "$@"; }
+
+# Runs a command with this script's standard input. `kubectl exec ds/NAME` chooses the pod that has been ready for longest.
+in_storage_pod() { cluster client timeout "$patience" kubectl -n $NAMESPACE exec -i "ds/$release-storage" -c storage -- "$@"; }
+
+# has_event REASON [TEXT]
+has_event() { api_matches "/api/v1/events?fieldSelector=reason=$1" ".items | any(.message | contains(\"${2:-}\"))"; }
 
 # hosts_match FILTER. It prints the hosts, for the message of a wait that fails.
 hosts_match() {
@@ -37,9 +43,9 @@ is_rolled_out() {
     local apps=/apis/apps/v1/namespaces/$NAMESPACE current='.status.observedGeneration == .metadata.generation'
     api_matches "$(pods_path)" '.items | length > 0 and all(ready or .status.phase == "Succeeded")' &&
         api_matches $apps/daemonsets ".items | all($current and
-            (.status | .numberReady == .desiredNumberScheduled and .updatedNumberScheduled == .desiredNumberScheduled))" &&
+            (.status | .numberReady == .desiredNumberScheduled and (.updatedNumberScheduled // 0) == .desiredNumberScheduled))" &&
         api_matches $apps/deployments ".items | all($current and
-            .status.readyReplicas == .spec.replicas and .status.updatedReplicas == .spec.replicas)"
+            (.status.readyReplicas // 0) == .spec.replicas and (.status.updatedReplicas // 0) == .spec.replicas)"
 }
 
 # wait_until_healthy [HOSTS]

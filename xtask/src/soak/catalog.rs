@@ -150,6 +150,10 @@ pub const SOAKS: &[Soak] = &[
         .requires("PSTORAGE_SIDECAR_IMAGES")
         .alone()
         .measures(),
+    Soak::new("kubernetes-chart", Program::Script("tests/kubernetes/soak.sh"), "--without-driver")
+        .short("--without-driver --until gitops")
+        .installs(Tools::KubernetesNodes)
+        .alone(),
     ignored("proxmox", "e2e", "volumes", "proxmox::").light(),
     // Operations.
     e2e("admin-commands", "admin-commands").light().measures(),

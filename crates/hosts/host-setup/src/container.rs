@@ -1,7 +1,9 @@
 //! Runs a storage host in a container, which has no service manager, no fstab and no administrator at its start.
 
 use crate::bootstrap::renumber;
-use crate::disk::{self, AddOptions, Disk, attach};
+use crate::disk::block_device::BlockDevice;
+use crate::disk::mount_table::MountTable;
+use crate::disk::{self, AddOptions, Disk, attach, doubts};
 use crate::host_config::{HostConfig, config_dir};
 use crate::manager;
 use crate::service::{Verb, host};
@@ -18,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
+use types::CsId;
 
 /// Without a quorum, the agent cannot leave the cluster.
 const SERVICES_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,6 +35,15 @@ pub fn write_setting(name: impl AsRef<Path>, value: &str) -> Result<bool> {
     trust::key::write_secret(&path, text.as_bytes())
         .with_context(|| format!("failed to write `{}`", path.display()))?;
     Ok(true)
+}
+
+/// Says why a device or a directory is unlikely to be meant as a disk, or to outlast a reboot. The container has it at `path`, and
+/// its node at `path_on_node`.
+pub fn doubt_about(path: &Path, path_on_node: &Path) -> Option<String> {
+    match BlockDevice::at(path) {
+        Some(device) => doubts::about_device(&device),
+        None => doubts::about_bind_mount(path_on_node, MountTable::read().ok()?.holding(path)?),
+    }
 }
 
 /// What a directory holds, for the cluster of a [`Topology`].
@@ -152,8 +164,9 @@ impl ContainerHost {
         if is_current || topology.is_restoring() { Ok(()) } else { manager::register(cluster, &self.config) }
     }
 
-    /// Makes a directory or a device a disk, unless it is one. Only a device without any signature is formatted.
-    pub fn add_disk(&self, at: &ClusterSpec, path: &Path, topology: &Topology) -> Result<()> {
+    /// Makes a directory or a device a disk, unless it is one. Only a device without any signature is formatted. Returns its
+    /// chunk server.
+    pub fn add_disk(&self, at: &ClusterSpec, path: &Path, topology: &Topology) -> Result<CsId> {
         let (cluster, accept) = (&self.config.cluster, |dir: &Path| Content::of(dir, topology)?.check_usable());
         let adopted = accept(path).and_then(|()| attach::adopt(cluster, path, accept));
         adopted.with_context(|| format!("cannot use `{}` as a disk", path.display()))?;
@@ -166,6 +179,6 @@ impl ContainerHost {
                 path.display()
             );
         }
-        disks.iter().try_for_each(|disk| disk::add(at, disk, &options, &self.program, &Unattended).map(drop))
+        Ok(disk::add(at, &disks[0], &options, &self.program, &Unattended)?.id)
     }
 }

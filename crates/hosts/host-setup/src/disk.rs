@@ -6,17 +6,17 @@
 
 mod add;
 pub(crate) mod attach;
-mod block_device;
+pub(crate) mod block_device;
 mod check;
 mod devices;
-mod doubts;
+pub(crate) mod doubts;
 pub(crate) mod erase;
 mod fstab;
 mod inventory;
 mod luks;
 pub(crate) mod metadata_image;
 pub mod monitor;
-mod mount_table;
+pub(crate) mod mount_table;
 mod release;
 mod replace;
 mod smart;

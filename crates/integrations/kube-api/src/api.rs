@@ -1,6 +1,6 @@
 //! A blocking client of the Kubernetes API, with the credentials of the pod's service account.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use hyper::client::conn::http2::{self, SendRequest};
@@ -22,6 +22,16 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const REUSE_TIME: Duration = Duration::from_millis(200);
 
 type Body = Full<Bytes>;
+
+/// The context of an error after which the API server's answer is unknown.
+#[derive(Debug)]
+pub struct Unreachable(String);
+
+impl std::fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "cannot reach the Kubernetes API at {}", self.0)
+    }
+}
 
 pub struct Api {
     host: String,
@@ -77,6 +87,9 @@ impl Api {
         let (status, body) = self.request(Method::GET, path, Body::default())?;
         if status == StatusCode::NOT_FOUND {
             return Ok(None);
+        } else if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            let error = anyhow!("GET {path}: {status}: {}", message_of(&body));
+            return Err(error.context(Unreachable(self.host.clone())));
         }
         ensure!(status.is_success(), "GET {path}: {status}: {}", message_of(&body));
         parse(path, &body).map(Some)
@@ -125,6 +138,6 @@ impl Api {
             anyhow::Ok((head.status, body))
         };
         let result = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, exchange).await? });
-        result.with_context(|| format!("cannot reach the Kubernetes API at {host}:{}", self.port))
+        result.with_context(|| Unreachable(format!("{host}:{}", self.port)))
     }
 }

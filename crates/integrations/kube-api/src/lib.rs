@@ -4,6 +4,6 @@
 mod api;
 mod events;
 
-pub use api::Api;
+pub use api::{Api, Unreachable};
 pub use events::{Events, Severity};
 pub use hyper::Method;

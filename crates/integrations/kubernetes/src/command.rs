@@ -28,7 +28,8 @@ enum Command {
   pstorage -c mycl kubernetes storage --release pstorage --disk /dev/nvme1n1 --network 10.1.0.0/16
 
 It runs in a privileged pod on the host's network. PSTORAGE_CONFIG names the node's data directory, and PSTORAGE_HOST_NAME the node.
-One of the pods also issues the keys of the CSI driver, delays drains that would stop the storage, and replaces deleted nodes.")]
+One of the pods also issues the keys of the CSI driver, delays drains that would stop the storage, replaces deleted nodes, and
+sets up the backups that the chart declares.")]
     Storage(Box<Options>),
     /// Do nothing until a signal arrives. A drain must evict this pod, which the storage pods can delay.
     #[command(after_help = "Example:\n  pstorage kubernetes guard")]
@@ -80,6 +81,9 @@ pub struct Options {
     /// How long a deleted node may take to return, before it is removed from the cluster.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = input::duration::seconds)]
     pub replace_after: Duration,
+    /// The key of a further taint that counts as a cordon, because a tool sets it before it drains a node.
+    #[arg(long = "drain-taint", value_name = "KEY")]
+    pub drain_taints: Vec<String>,
     /// The Secret with the encryption keys. A new cluster creates it, unless it exists. The default is RELEASE-encryption-keys.
     #[arg(long, value_name = "NAME")]
     encryption_secret: Option<String>,

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use http_server::{Failure, Limits, Request, Response, Server, TEXT};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use terminal::prometheus::{CONTENT_TYPE, Metrics, label};
@@ -26,6 +27,8 @@ pub struct Condition {
     pub is_ready: bool,
     /// The node belongs to the release's cluster, and has recently reached that cluster's leader.
     pub has_contact: bool,
+    /// The named disks that have a chunk server of the cluster. It is `None` until they have been examined.
+    pub disks: Option<Vec<PathBuf>>,
     /// On the operator, whether the drain of each node is delayed.
     pub delayed_drains: BTreeMap<String, bool>,
 }
@@ -79,7 +82,8 @@ mod tests {
 
     #[test]
     fn the_released_metrics_are_present() {
-        let condition = Condition { is_ready: true, has_contact: true, delayed_drains: [("a".into(), true)].into() };
+        let condition =
+            Condition { is_ready: true, delayed_drains: [("a".into(), true)].into(), ..Condition::default() };
         let page = metrics("c", &condition);
         assert!(page.contains("\npstorage_kubernetes_storage_ready{cluster=\"c\"} 1\n"), "{page}");
         assert!(page.contains("\npstorage_kubernetes_drain_delayed{cluster=\"c\",node=\"a\"} 1\n"), "{page}");

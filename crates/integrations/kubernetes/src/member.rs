@@ -224,6 +224,17 @@ impl<'a> Member<'a> {
             return host.restart_clients().map(|()| None);
         }
         self.disks.update(cx, host, topology, &mut self.release, errors)?;
+        let in_use = self.disks.in_use(cx, topology);
+        if cx.health.get().disks != in_use {
+            cx.health.get().disks = in_use;
+            self.refreshed = None;
+        }
+        // The servers must not depend on Kubernetes, so the warnings wait if it is unreachable.
+        if self.disks.is_unquestioned()
+            && let Ok(data_dir) = self.enrolment.data_dir_on_node(&self.release)
+        {
+            self.disks.question(cx, &data_dir, &mut self.release);
+        }
         if cx.health.get().is_ready {
             return Ok(None);
         }

@@ -1,15 +1,23 @@
 //! The fields of Kubernetes' objects that the storage pods read.
 
+use crate::plan::placement::Placement;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 /// With this annotation, a node is drained even if that stops the storage.
 pub const ALLOW_DRAIN: &str = "pstorage/allow-drain";
 /// With this annotation, a node's pod stops its servers, so that an administrator can work on their directories.
 pub const STOP_SERVERS: &str = "pstorage/stop-servers";
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// Autoscalers set these instead of cordoning the node that they drain.
-const DRAIN_TAINTS: [&str; 2] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
+/// Autoscalers and providers set these instead of cordoning the node that they drain, or before they do.
+const DRAIN_TAINTS: [&str; 5] = [
+    "ToBeDeletedByClusterAutoscaler",
+    "cloud.google.com/impending-node-termination",
+    "eks.amazonaws.com/nodegroup",
+    "karpenter.sh/disrupted",
+    "karpenter.sh/disruption",
+];
 
 #[derive(Deserialize, Default, Clone)]
 #[serde(default, rename_all = "camelCase")]
@@ -56,30 +64,49 @@ struct NodeSpec {
     taints: Vec<Taint>,
 }
 
-#[derive(Deserialize)]
-struct Taint {
-    key: String,
+#[derive(Deserialize, Default)]
+#[serde(default)]
+pub struct Taint {
+    pub key: String,
+    pub value: String,
+    pub effect: String,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct NodeStatus {
-    conditions: Vec<NodeCondition>,
+    conditions: Vec<Condition>,
 }
 
 #[derive(Deserialize)]
-struct NodeCondition {
+struct Condition {
     r#type: String,
     status: String,
 }
 
+impl Condition {
+    fn is_ready(&self) -> bool {
+        self.r#type == "Ready" && self.status == "True"
+    }
+}
+
 impl Node {
+    /// Makes the taints with these keys count as a cordon.
+    pub fn with_drain_taints(mut self, keys: &[String]) -> Node {
+        self.spec.unschedulable |= self.spec.taints.iter().any(|taint| keys.contains(&taint.key));
+        self
+    }
+
+    pub fn taints(&self) -> &[Taint] {
+        &self.spec.taints
+    }
+
     pub fn is_cordoned(&self) -> bool {
         self.spec.unschedulable || self.spec.taints.iter().any(|taint| DRAIN_TAINTS.contains(&&*taint.key))
     }
 
     pub fn is_ready(&self) -> bool {
-        self.status.conditions.iter().any(|condition| condition.r#type == "Ready" && condition.status == "True")
+        self.status.conditions.iter().any(Condition::is_ready)
     }
 
     /// Returns its zone as the room of a location.
@@ -101,12 +128,85 @@ pub struct Pod {
 #[serde(default, rename_all = "camelCase")]
 pub struct PodSpec {
     pub node_name: String,
+    #[serde(flatten)]
+    pub placement: Placement,
+    containers: Vec<Container>,
+    volumes: Vec<Volume>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct Container {
+    name: String,
+    args: Vec<String>,
+    env: Vec<Variable>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct Variable {
+    name: String,
+    value: String,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default, rename_all = "camelCase")]
+struct Volume {
+    name: String,
+    host_path: Option<HostPath>,
+}
+
+#[derive(Deserialize)]
+struct HostPath {
+    path: PathBuf,
+}
+
+/// These read the values of the chart from a storage pod.
+impl PodSpec {
+    /// Returns the path on the node.
+    pub fn data_dir(&self) -> Option<&Path> {
+        Some(&self.volumes.iter().find(|volume| volume.name == "data")?.host_path.as_ref()?.path)
+    }
+
+    fn container(&self) -> Option<&Container> {
+        self.containers.iter().find(|container| container.name == "storage")
+    }
+
+    pub fn cluster(&self) -> Option<&str> {
+        Some(&self.container()?.env.iter().find(|variable| variable.name == "PSTORAGE_NAME")?.value)
+    }
+
+    /// Returns the rest of each argument that starts with `prefix`.
+    pub fn arguments(&self, prefix: &str) -> Vec<&str> {
+        let all = self.container().into_iter().flat_map(|container| &container.args);
+        all.filter_map(|argument| argument.strip_prefix(prefix)).collect()
+    }
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+pub struct DaemonSet {
+    pub metadata: Metadata,
+    spec: DaemonSetSpec,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(default)]
+struct DaemonSetSpec {
+    template: Pod,
+}
+
+impl DaemonSet {
+    pub fn template(&self) -> &PodSpec {
+        &self.spec.template.spec
+    }
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
 pub struct PodStatus {
     pub phase: Phase,
+    conditions: Vec<Condition>,
 }
 
 #[derive(Deserialize, Default, Clone, Copy, PartialEq, Eq)]
@@ -120,7 +220,28 @@ pub enum Phase {
 }
 
 impl Pod {
+    pub fn is_ready(&self) -> bool {
+        self.status.conditions.iter().any(Condition::is_ready)
+    }
+
     pub fn is_running(&self) -> bool {
         self.status.phase == Phase::Running && self.metadata.deletion_timestamp.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn the_taint_of_a_tool_that_drains_counts_as_a_cordon() {
+        let is_cordoned = |key: &str| {
+            let node: Node = serde_json::from_value(json!({ "spec": { "taints": [{ "key": key }] } })).unwrap();
+            node.with_drain_taints(&["example.org/upgrade".into()]).is_cordoned()
+        };
+        assert!(is_cordoned("eks.amazonaws.com/nodegroup"));
+        assert!(is_cordoned("example.org/upgrade"));
+        assert!(!is_cordoned("example.org/gpu"));
     }
 }

@@ -1,6 +1,7 @@
 //! The work that one storage pod at a time does for the whole release. It can be interrupted at any point.
 
 mod admission;
+mod backups;
 mod controllers;
 mod guards;
 mod keys;
@@ -9,12 +10,12 @@ mod records;
 mod replacement;
 
 pub use guards::protected_nodes;
-pub use records::hosts_in_automatic_maintenance;
+pub use records::{hosts_in_automatic_maintenance, hosts_on};
 
 use crate::logs::Repeats;
-use crate::objects::{Node, Object, Pod};
+use crate::objects::{DaemonSet, Node, Object, Pod};
 use crate::pod::Context;
-use crate::release::{Release, STATE};
+use crate::release::{DAEMON_SETS, Release, STATE};
 use crate::report::Report;
 use anyhow::Result;
 use manage::hosts::{Host, Topology, Watcher};
@@ -53,6 +54,7 @@ pub struct Operator<'a> {
     watcher: Option<Watcher>,
     admission: admission::Admission,
     keys: keys::DriverKeys,
+    backups: backups::Backups,
     guards: guards::Guards,
     controllers: controllers::Controllers,
     replacements: replacement::Replacements,
@@ -72,6 +74,7 @@ impl<'a> Operator<'a> {
             watcher,
             admission,
             keys,
+            backups: backups::Backups::default(),
             guards,
             controllers,
             replacements,
@@ -126,6 +129,7 @@ impl<'a> Operator<'a> {
             self.guards.update(cx, release, &mut self.lease, &view, &records),
             self.replacements.update(cx, release, &view, &records),
             self.controllers.separate(release, &view),
+            warn_of_taints(release, &view, &records),
         ];
         for (node, _) in cx.options.node_disks.iter().filter(|(node, _)| !view.nodes.contains_key(node)) {
             release.warn(
@@ -136,7 +140,28 @@ impl<'a> Operator<'a> {
         }
         if let Some(topology) = &view.topology {
             results.extend([self.admission.answer(cx, release, &view), self.keys.update(cx, release, topology)]);
+            results.push(self.backups.update(cx, release));
         }
         Ok(results)
     }
+}
+
+/// An unknown tool may have set the taint before a drain, which would then wait for good.
+fn warn_of_taints(release: &mut Release, view: &View, records: &records::Records) -> Result<()> {
+    let nodes = records.values().filter_map(|record| view.nodes.get(&record.node));
+    let tainted = Vec::from_iter(nodes.filter(|node| !node.is_cordoned() && !node.taints().is_empty()));
+    if tainted.is_empty() {
+        return Ok(());
+    }
+    let set: DaemonSet = release.get(DAEMON_SETS, "storage")?;
+    for node in tainted {
+        let Some(taint) = set.template().placement.untolerated_taint(node) else { continue };
+        let message = format!(
+            "This node stores data, but its taint `{}` would keep a new storage pod away. If the taint announces a drain, that drain \
+             waits until you cordon the node, or add the key to `storage.drainTaints`. Otherwise add it to `storage.tolerations`.",
+            taint.key
+        );
+        release.warn(&node.metadata.name, "StorageNodeTainted", &message);
+    }
+    Ok(())
 }

@@ -49,7 +49,7 @@ impl Context {
 pub fn run(at: &ClusterSpec, options: &Options) -> Result<()> {
     at.name()?;
     let data_dir = config_dir_override().context("PSTORAGE_CONFIG is not set; set it to the node's data directory")?;
-    let connect = || Release::connect(&options.release);
+    let connect = || Release::connect(options);
     let (for_member, for_operator, mut for_signal) = (connect()?, connect()?, connect()?);
     lifecycle::logging::log_as_server("kubernetes".into());
     let _lock = lock(&data_dir)?;

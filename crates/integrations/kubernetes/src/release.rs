@@ -1,5 +1,6 @@
 //! Reads and changes the Kubernetes objects of one Helm release.
 
+use crate::command::Options;
 use crate::objects::{List, Node, Object, Pod};
 use anyhow::{Context, Result, ensure};
 use data_encoding::BASE64;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Kind(&'static str, &'static str);
 
+pub const CONFIG_MAPS: Kind = Kind("api/v1", "configmaps");
 pub const PODS: Kind = Kind("api/v1", "pods");
 pub const POD_TEMPLATES: Kind = Kind("api/v1", "podtemplates");
 pub const SECRETS: Kind = Kind("api/v1", "secrets");
@@ -23,21 +25,32 @@ pub const LEASES: Kind = Kind("apis/coordination.k8s.io/v1", "leases");
 #[derive(Clone, Copy)]
 pub struct Store(Kind, &'static str);
 
-pub const STATE: Store = Store(Kind("api/v1", "configmaps"), "state");
+pub const STATE: Store = Store(CONFIG_MAPS, "state");
 pub const ACCESS: Store = Store(SECRETS, "access");
 pub const KEYS: Store = Store(SECRETS, "keys");
+pub const BACKUP_TARGETS: Store = Store(SECRETS, "backup-targets");
 
 pub struct Release {
     pub api: Api,
     pub name: String,
     namespace: String,
     events: Events,
+    drain_taints: Vec<String>,
+}
+
+fn decode(mut secret: Object) -> Object {
+    for value in secret.data.values_mut() {
+        *value = String::from_utf8_lossy(&BASE64.decode(value.as_bytes()).unwrap_or_default()).into();
+    }
+    secret
 }
 
 impl Release {
-    pub fn connect(name: &str) -> Result<Release> {
+    pub fn connect(options: &Options) -> Result<Release> {
         let (api, namespace) = (Api::in_cluster()?, Api::own_namespace()?);
-        Ok(Release { api, name: name.into(), namespace, events: Events::new(&format!("{name}-storage")) })
+        let name = options.release.clone();
+        let events = Events::new(&format!("{name}-storage"));
+        Ok(Release { api, name, namespace, events, drain_taints: options.drain_taints.clone() })
     }
 
     pub fn collection(&self, Kind(group, resource): Kind) -> String {
@@ -74,20 +87,27 @@ impl Release {
     }
 
     pub fn node(&self, name: &str) -> Result<Node> {
-        self.api.find(&format!("/api/v1/nodes/{name}"))?.with_context(|| format!("node {name} has been deleted"))
+        let node = self.api.find::<Node>(&format!("/api/v1/nodes/{name}"))?;
+        Ok(node.with_context(|| format!("node {name} has been deleted"))?.with_drain_taints(&self.drain_taints))
     }
 
     pub fn nodes(&self) -> Result<Vec<Node>> {
-        self.items("/api/v1/nodes")
+        let nodes = self.items::<Node>("/api/v1/nodes")?;
+        Ok(nodes.into_iter().map(|node| node.with_drain_taints(&self.drain_taints)).collect())
     }
 
     /// The entries of a Secret are decoded.
     pub fn read(&self, Store(kind, suffix): Store) -> Result<Object> {
-        let mut object: Object = self.get(kind, suffix)?;
-        for value in object.data.values_mut().filter(|_| kind == SECRETS) {
-            *value = String::from_utf8_lossy(&BASE64.decode(value.as_bytes()).unwrap_or_default()).into();
-        }
-        Ok(object)
+        let object = self.get(kind, suffix)?;
+        Ok(if kind == SECRETS { decode(object) } else { object })
+    }
+
+    /// Returns a Secret that the values name, with its entries decoded.
+    pub fn secret(&self, name: &str) -> Result<Object> {
+        let secret = self.api.find(&self.path(SECRETS, name))?;
+        secret
+            .map(decode)
+            .with_context(|| format!("the Secret `{name}` is missing; create it in namespace {}", self.namespace))
     }
 
     /// Sets or deletes entries. Returns false if the object has changed since it was read.
@@ -128,7 +148,7 @@ impl Release {
     /// Reports a step that has just been taken.
     pub fn announce(&mut self, node: &str, reason: &str, message: &str) {
         tracing::info!("node {node}: {message}");
-        let time = session::keys::unix_time().to_string();
-        _ = self.events.post_on_node(&self.api, node, &time, Severity::Normal, reason, message);
+        let occasion = format!("{} {message}", session::keys::unix_time());
+        _ = self.events.post_on_node(&self.api, node, &occasion, Severity::Normal, reason, message);
     }
 }

@@ -6,6 +6,7 @@ use manage::access::{Key, KeyRecord};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
 pub const ANNOTATION: &str = "pstorage/report";
 
@@ -20,6 +21,8 @@ pub struct Report {
     pub mds: Option<(u32, SocketAddr)>,
     /// The node is not set up, but one of its disks has a chunk server.
     pub has_used_disks: bool,
+    /// The named disks that are in use, which the chart refuses to drop. `None` means that all may be.
+    pub disks: Option<Vec<PathBuf>>,
     pub request: Option<JoinRequest>,
 }
 

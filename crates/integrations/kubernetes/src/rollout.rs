@@ -1,13 +1,15 @@
-//! Keeps a node's servers running when a rollout replaces their pod at a bad time.
+//! Keeps a node's servers running when their pod is deleted at a bad time, or without a successor that would serve their data.
 //!
 //! A DaemonSet knows only whether its other pods are ready. It does not know of a deleted node, a drained node or a dead disk.
 
-use crate::objects::{ALLOW_DRAIN, Node, Object};
-use crate::operator::{hosts_in_automatic_maintenance, protected_nodes};
+use crate::objects::{ALLOW_DRAIN, DaemonSet, Node, Pod, STOP_SERVERS};
+use crate::operator::{hosts_in_automatic_maintenance, hosts_on, protected_nodes};
+use crate::plan::successor::{defect, goes_first};
 use crate::pod::Context;
 use crate::release::{DAEMON_SETS, PODS, Release};
 use crate::report::Report;
 use anyhow::Result;
+use kube_api::Unreachable;
 use manage::hosts::HostState;
 use std::time::{Duration, Instant};
 
@@ -19,20 +21,38 @@ const FAILURES_MAX: u32 = 3;
 const POD_GENERATION: &str = "pod-template-generation";
 const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// Does not wait if the pod ends for another reason than a rollout, or if the storage is unavailable anyway.
+/// Why the servers keep running.
+enum Hold {
+    /// No successor would serve this node's data.
+    Defect(String),
+    /// The storage cannot spare this node now.
+    Obstacle(String),
+}
+
+/// Does not wait if only this pod or the whole release is deleted, or if the storage is unavailable anyway.
 pub fn wait_until_safe(cx: &Context, release: &mut Release) {
     let (started, since, mut failures) = (Instant::now(), session::keys::unix_time(), 0);
+    let (node, mut has_had_defect) = (&cx.node, false);
     while started.elapsed() < WAIT_MAX {
-        match find_obstacle(cx, release) {
-            Ok(Some(obstacle)) => {
+        match find_hold(cx, release, has_had_defect) {
+            Ok(Some(Hold::Defect(defect))) => {
+                (failures, has_had_defect) = (0, true);
+                let message = format!(
+                    "This node's storage pod has been deleted, and keeps running for up to an hour, because {defect}. To stop its \
+                     servers now, run `kubectl annotate node {node} {STOP_SERVERS}=true`."
+                );
+                release.warn_since(since, node, "UpgradeRefused", &message);
+            }
+            Ok(Some(Hold::Obstacle(obstacle))) => {
                 failures = 0;
                 let message = format!(
                     "The replacement of this node's storage pod waits for up to an hour, because {obstacle}. See `pstorage status`. To \
-                     accept a pause of the storage, run `kubectl annotate node {} {ALLOW_DRAIN}=true`.",
-                    cx.node
+                     accept a pause of the storage, run `kubectl annotate node {node} {ALLOW_DRAIN}=true`."
                 );
-                release.warn_since(since, &cx.node, "UpgradeDelayed", &message);
+                release.warn_since(since, node, "UpgradeDelayed", &message);
             }
+            // All pods may be waiting, and would then stop together.
+            Err(e) if has_had_defect && (e.is::<Unreachable>() || e.is::<manage::Error>()) => {}
             Err(_) if failures < FAILURES_MAX => failures += 1,
             Ok(None) | Err(_) => return,
         }
@@ -40,20 +60,27 @@ pub fn wait_until_safe(cx: &Context, release: &mut Release) {
     }
 }
 
-fn is_rollout(cx: &Context, release: &Release) -> Result<bool> {
-    let set: Object = release.get(DAEMON_SETS, "storage")?;
-    let Some(Object { metadata, .. }) = release.api.find(&release.path(PODS, &cx.options.pod))? else {
-        return Ok(false);
-    };
-    let is_outdated = metadata.labels.get(POD_GENERATION) != set.metadata.annotations.get(SET_GENERATION);
-    Ok(is_outdated && metadata.deletion_timestamp.is_some() && set.metadata.deletion_timestamp.is_none())
-}
-
-fn find_obstacle(cx: &Context, release: &Release) -> Result<Option<String>> {
-    let is_exempt = |node: Node| node.metadata.has_flag(ALLOW_DRAIN);
-    if !cx.health.get().is_ready || !is_rollout(cx, release)? || is_exempt(release.node(&cx.node)?) {
+fn find_hold(cx: &Context, release: &Release, has_had_defect: bool) -> Result<Option<Hold>> {
+    if !cx.health.get().is_ready {
         return Ok(None);
     }
+    let set: DaemonSet = release.get(DAEMON_SETS, "storage")?;
+    let own = release.api.find::<Pod>(&release.path(PODS, &cx.options.pod))?;
+    let is_deleted = |pod: &Pod| pod.metadata.deletion_timestamp.is_some() && set.metadata.deletion_timestamp.is_none();
+    let Some(own) = own.filter(is_deleted) else { return Ok(None) };
+    let node = release.node(&cx.node)?;
+    let disks = cx.health.get().disks.clone().unwrap_or_default();
+    if let Some(defect) = defect(&own.spec, set.template(), &node, &disks) {
+        return Ok(Some(Hold::Defect(defect)));
+    }
+    let is_outdated = own.metadata.labels.get(POD_GENERATION) != set.metadata.annotations.get(SET_GENERATION);
+    if !(is_outdated || has_had_defect) || node.metadata.has_flag(ALLOW_DRAIN) {
+        return Ok(None);
+    }
+    Ok(find_obstacle(cx, release, &set)?.map(Hold::Obstacle))
+}
+
+fn find_obstacle(cx: &Context, release: &Release, set: &DaemonSet) -> Result<Option<String>> {
     let (nodes, pods) = (release.nodes()?, release.storage_pods()?);
     let cordoned = nodes.iter().filter(|node| node.is_cordoned() && node.metadata.name != cx.node);
     let mut drained = Vec::from_iter(cordoned.map(|node| node.metadata.name.as_str()));
@@ -65,8 +92,16 @@ fn find_obstacle(cx: &Context, release: &Release) -> Result<Option<String>> {
         let reports = pods.iter().filter(|pod| nodes.contains(&pod.spec.node_name.as_str())).filter_map(Report::of);
         Vec::from_iter(reports.filter_map(|report| Some(topology.host(&report.host)?.name.as_str())))
     });
+    let is_first = |node: &&Node| goes_first(node, &cx.node, &pods, set.template());
+    let restarting =
+        hosts_on(release, &Vec::from_iter(nodes.iter().filter(is_first).map(|node| &*node.metadata.name)))?;
+    for host in restarting.iter().filter_map(|name| topology.host(name)) {
+        if !stopping.contains(&host.name.as_str()) {
+            stopping.push(&host.name);
+        }
+    }
     let automatic = hosts_in_automatic_maintenance(release)?;
-    staying.retain(|host| automatic.iter().any(|other| other == host));
+    staying.retain(|host| automatic.iter().any(|other| other == host) && !stopping.contains(host));
     let mut others = topology.hosts.iter().filter(|host| host.is_storage_host() && host.name != own);
     // Waiting cannot help a healthy cluster that has too few nodes or replicas.
     if stopping.is_empty()

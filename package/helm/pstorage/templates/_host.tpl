@@ -9,6 +9,7 @@
 - {name: PSTORAGE_CONFIG, value: /data}
 - {name: PSTORAGE_FIND_BY, value: list}
 - {name: PSTORAGE_HOST_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+- {name: PSTORAGE_HELM_RELEASE, value: {{ quote .Release.Name }}}
 - {name: XDG_CACHE_HOME, value: /data/cache}
 {{- end }}
 

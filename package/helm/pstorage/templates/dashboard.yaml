@@ -8,6 +8,7 @@
 {{- $terms := append (dig "podAffinity" $required list $affinity) (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
 {{- $affinity = mergeOverwrite $affinity (dict "podAffinity" (dict $required $terms)) }}
 {{- $tolerations := concat ($dashboard.tolerations | default list) (.Values.storage.tolerations | default list) }}
+{{- $ingress := $dashboard.ingress | default dict }}
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "pstorage.metadata" (list . "dashboard") | nindent 2 }}
@@ -43,6 +44,9 @@ spec:
             {{- if $dashboard.requireLogin }}
             - --require-login
             {{- end }}
+            {{- if $ingress.enabled }}
+            - --tls-proxy
+            {{- end }}
             {{- if $dashboard.tlsSecret }}
             - --tls-cert=/tls/tls.crt
             - --tls-key=/tls/tls.key
@@ -76,4 +80,29 @@ spec:
   type: {{ $dashboard.service.type }}
   selector: {{- $labels | nindent 4 }}
   ports: [{name: dashboard, port: 2520, targetPort: dashboard}]
+{{- if $ingress.enabled }}
+{{- $host := required "`dashboard.ingress` needs a `host`" $ingress.host }}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  {{- include "pstorage.metadata" (list . "dashboard") | nindent 2 }}
+  annotations: {{ toJson $ingress.annotations }}
+spec:
+  {{- with $ingress.className }}
+  ingressClassName: {{ quote . }}
+  {{- end }}
+  tls:
+    - hosts: [{{ quote $host }}]
+      {{- with $ingress.tlsSecret }}
+      secretName: {{ quote . }}
+      {{- end }}
+  rules:
+    - host: {{ quote $host }}
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend: {service: {name: {{ .Release.Name }}-dashboard, port: {name: dashboard}}}
+{{- end }}
 {{- end }}

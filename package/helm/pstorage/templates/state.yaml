@@ -10,3 +10,7 @@ metadata: {{- include "pstorage.metadata" (list . "access") | nindent 2 }}
 apiVersion: v1
 kind: Secret
 metadata: {{- include "pstorage.metadata" (list . "keys") | nindent 2 }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "pstorage.metadata" (list . "backup-targets") | nindent 2 }}

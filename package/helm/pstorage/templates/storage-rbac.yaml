@@ -29,8 +29,14 @@ rules:
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create, delete]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $release }}-state], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ $release }}-access, {{ $release }}-keys], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pstorage.encryptionSecret" . | quote }}], verbs: [get]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $release }}-backups], verbs: [get]}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $release }}-access, {{ $release }}-keys, {{ $release }}-backup-targets]
+    verbs: [get, patch]
+  {{- $readable := list (include "pstorage.encryptionSecret" .) }}
+  {{- range (.Values.backups).targets }}{{ $readable = append $readable .secret }}{{ end }}
+  - {apiGroups: [""], resources: [secrets], resourceNames: {{ uniq $readable | toJson }}, verbs: [get]}
   # For the encryption keys. Kubernetes cannot limit this verb to a name.
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
 ---

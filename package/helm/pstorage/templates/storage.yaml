@@ -70,6 +70,9 @@ spec:
             - {{ printf "--node-disk=%s=%s" $node (clean .) | quote }}
             {{- end }}
             {{- end }}
+            {{- range $storage.drainTaints }}
+            - {{ print "--drain-taint=" . | quote }}
+            {{- end }}
             - --encryption-secret={{ include "pstorage.encryptionSecret" . }}
           env:
             {{- include "pstorage.hostEnvironment" . | nindent 12 }}
@@ -92,6 +95,8 @@ spec:
           volumeMounts:
             {{- include "pstorage.hostMounts" . | nindent 12 }}
             - {name: devices, mountPath: /dev}
+            # A backup of the metadata is written here first.
+            - {name: temporary, mountPath: /var/tmp}
             # The chunk servers' rings outlive the pod here, so its replacement is a process restart and not a power loss.
             - {name: shared-memory, mountPath: /dev/shm}
             {{- range $name, $path := $directories }}
@@ -99,6 +104,7 @@ spec:
             {{- end }}
       volumes:
         {{- include "pstorage.hostVolumes" . | nindent 8 }}
+        - {name: temporary, emptyDir: {}}
         - {name: devices, hostPath: {path: /dev, type: Directory}}
         - {name: shared-memory, hostPath: {path: /dev/shm, type: Directory}}
         {{- /* All nodes have the same pod, so a directory of one node must be created on the others. */}}

@@ -1,7 +1,7 @@
 //! Questions a new disk that is unlikely to be meant, or to outlast a reboot.
 
 use super::block_device::BlockDevice;
-use super::mount_table::MountTable;
+use super::mount_table::{Mount, MountTable};
 use crate::service;
 use host::mountinfo::unescape;
 use std::ffi::OsString;
@@ -20,7 +20,7 @@ pub fn device_meant_by(path: &Path) -> Option<PathBuf> {
     candidates.into_iter().filter(|_| !path.starts_with(".")).find(|device| BlockDevice::at(device).is_some())
 }
 
-pub(super) fn about_device(device: &BlockDevice) -> Option<String> {
+pub(crate) fn about_device(device: &BlockDevice) -> Option<String> {
     let is_kind = |prefix: &str| {
         device.disks().iter().any(|disk| disk.path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix)))
     };
@@ -49,6 +49,16 @@ pub(super) fn about_directory(given: &Path, path: &Path, existing: &Path, mounts
     let mut configured = Vec::from_iter(points.filter(|p| p.is_absolute()).map(|p| p.canonicalize().unwrap_or(p)));
     configured.extend(mounts.holding(path).map(|mount| mount.point.clone()).filter(|p| service::has_mount_unit(p)));
     Directory { given, path, existing }.doubt(mounts, &configured)
+}
+
+/// Like [`about_directory`], for a directory that a container has through `mount`, and that its node has at `path`.
+pub(crate) fn about_bind_mount(path: &Path, mount: &Mount) -> Option<String> {
+    // The root of a bind mount is the part of the path below the node's mount point.
+    let below = mount.root.strip_prefix("/").ok()?;
+    let point = path.ancestors().find(|point| point.join(below) == path).unwrap_or(path);
+    let mounts = MountTable(vec![Mount { point: point.into(), root: "/".into(), ..mount.clone() }]);
+    // The node's fstab is out of reach.
+    Directory { given: path, path, existing: path }.doubt(&mounts, &[point.into()])
 }
 
 impl Directory<'_> {
@@ -81,8 +91,26 @@ impl Directory<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::mount_table::Mount;
     use super::*;
+
+    #[test]
+    fn a_container_questions_the_directory_as_its_node_has_it() {
+        for (path, root, kind, expected) in [
+            ("/mnt/ssd", "/", "xfs", None),
+            ("/mnt/ssd/cs", "/cs", "ext4", None),
+            ("/var/lib/pstorage", "/var/lib/pstorage", "ext4", None),
+            ("/mnt/ssd", "/volume", "btrfs", None),
+            ("/mnt/sdd", "/mnt/sdd", "ext4", Some("root file system")),
+            ("/run/ssd", "/ssd", "tmpfs", Some("in memory")),
+            ("/tmp/data", "/tmp/data", "ext4", Some("deletes files")),
+            ("/nas/cs", "/cs", "nfs4", Some("network file system")),
+        ] {
+            let mount = Mount::parse(format!("2 1 8:1 {root} /data rw - {kind} source rw").as_bytes()).unwrap();
+            let doubt = about_bind_mount(path.as_ref(), &mount);
+            let is_expected = expected.map_or(doubt.is_none(), |text| doubt.as_ref().is_some_and(|d| d.contains(text)));
+            assert!(is_expected, "{path}: {doubt:?}");
+        }
+    }
 
     #[test]
     fn only_directories_that_are_unlikely_to_be_meant_or_to_last_are_questioned() {

@@ -1,7 +1,7 @@
 //! Makes this node part of the release's cluster: it reports what the node has, and creates, adopts or joins the cluster.
 
 use super::{Waiting, storage_address};
-use crate::objects::{Object, Pod};
+use crate::objects::{DaemonSet, Object, Pod};
 use crate::plan::initialization::{Step, Survey};
 use crate::pod::Context;
 use crate::release::{ACCESS, DAEMON_SETS, PODS, Release, SECRETS, STATE};
@@ -20,12 +20,14 @@ use session::observer::Observer;
 use session::{keys, known};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// The entries of the ConfigMap.
 const CLUSTER_ID: &str = "cluster-id";
 const INITIALIZER: &str = "initializer";
+const DATA_DIRECTORY: &str = "data-directory";
 /// This file exists while this node is creating the cluster.
 const INITIALIZING_FILE: &str = "initializing";
 /// Each attempt takes a token, and revokes the key of the attempt before.
@@ -37,6 +39,7 @@ pub struct Enrolment<'a> {
     published: Option<Report>,
     request: Option<JoinRequest>,
     is_in_release: bool,
+    data_dir_on_node: Option<PathBuf>,
 }
 
 /// Collects the warnings of `join`, such as those about a firewall, for events.
@@ -51,7 +54,14 @@ impl Observer for Warnings {
 
 impl<'a> Enrolment<'a> {
     pub fn new(cx: &'a Context) -> Enrolment<'a> {
-        Enrolment { cx, started: Instant::now(), published: None, request: None, is_in_release: false }
+        Enrolment {
+            cx,
+            started: Instant::now(),
+            published: None,
+            request: None,
+            is_in_release: false,
+            data_dir_on_node: None,
+        }
     }
 
     pub fn is_initializing(&self) -> bool {
@@ -67,6 +77,39 @@ impl<'a> Enrolment<'a> {
         self.request = None;
     }
 
+    /// Returns the value `storage.dataDir` with which this pod was created.
+    pub fn data_dir_on_node(&mut self, release: &Release) -> Result<PathBuf> {
+        if self.data_dir_on_node.is_none() {
+            let own = release.api.find::<Pod>(&release.path(PODS, &self.cx.options.pod))?.unwrap_or_default();
+            self.data_dir_on_node = own.spec.data_dir().map(PathBuf::from);
+        }
+        self.data_dir_on_node.clone().context("this pod has been deleted, or has no host path named `data`")
+    }
+
+    /// A pod with the cluster's data shows that the DaemonSet's directory is the right one.
+    fn record_data_dir(&mut self, release: &Release, state: &Object) -> Result<()> {
+        let own = self.data_dir_on_node(release)?;
+        if state.data.get(DATA_DIRECTORY).is_none_or(|recorded| Path::new(recorded) != own)
+            && release.get::<DaemonSet>(DAEMON_SETS, "storage")?.template().data_dir() == Some(&own)
+        {
+            release.try_write(STATE, &release.read(STATE)?, &[(DATA_DIRECTORY, own.to_str())])?;
+        }
+        Ok(())
+    }
+
+    /// Joining with another directory would abandon the node's data.
+    fn check_data_dir(&mut self, release: &Release, state: &Object) -> Result<()> {
+        let Some(recorded) = state.data.get(DATA_DIRECTORY) else { return Ok(()) };
+        let own = self.data_dir_on_node(release)?;
+        ensure!(
+            own == Path::new(recorded),
+            "the data directory is now `{}`, but the cluster's data is in `{recorded}`. Nothing was deleted. Set `storage.dataDir` \
+             and `cluster` back",
+            own.display()
+        );
+        Ok(())
+    }
+
     fn cluster_id(&self) -> Result<Option<String>> {
         let name = self.cx.at.name()?;
         let id = keys::find(name)?.map(|key| key.facts.cluster).or_else(|| known::read(name).map(|known| known.id));
@@ -76,8 +119,15 @@ impl<'a> Enrolment<'a> {
     fn publish(&mut self, release: &Release, host: Option<&ContainerHost>) -> Result<()> {
         let (cluster_id, mds) = (self.cluster_id()?, host.and_then(ContainerHost::metadata_server));
         let has_used_disks = host.is_none() && super::disks::paths(self.cx).iter().any(|path| has_chunk_server(path));
-        let report =
-            Report { host: session::host_name(), cluster_id, mds, has_used_disks, request: self.request.clone() };
+        let disks = self.cx.health.get().disks.clone();
+        let report = Report {
+            host: session::host_name(),
+            cluster_id,
+            mds,
+            has_used_disks,
+            disks,
+            request: self.request.clone(),
+        };
         if self.published.as_ref() != Some(&report) {
             let patch = json!({ "metadata": { "annotations": { ANNOTATION: serde_json::to_string(&report)? } } });
             let exists = release.api.change(Method::PATCH, &release.path(PODS, &self.cx.options.pod), &patch)?;
@@ -136,7 +186,11 @@ impl<'a> Enrolment<'a> {
     /// Gives Kubernetes what it should know about a node that is set up.
     pub fn refresh(&mut self, release: &mut Release, host: &ContainerHost) -> Result<()> {
         self.publish(release, Some(host))?;
-        self.choose_cluster(release, &release.read(STATE)?)?;
+        let state = release.read(STATE)?;
+        self.choose_cluster(release, &state)?;
+        if self.is_in_release {
+            self.record_data_dir(release, &state)?;
+        }
         if let Ok(password) = std::fs::read_to_string(host.config.password_file())
             && self.is_in_release
         {
@@ -167,6 +221,7 @@ impl<'a> Enrolment<'a> {
             .context("this node cannot store data; exclude it with `storage.nodeSelector`")?;
         storage_address(self.cx)?;
         let state = release.read(STATE)?;
+        self.check_data_dir(release, &state)?;
         Ok(match self.choose_cluster(release, &state)? {
             Step::WaitForReports => {
                 Some("waiting for the pods on the other nodes, which may have an existing cluster; start or delete any node that is down".into())
@@ -175,8 +230,8 @@ impl<'a> Enrolment<'a> {
             Step::Refuse(node) => bail!(
                 "a disk of node {node} has the data of an earlier cluster, but no node has that cluster's data directory. Correct \
                  `storage.dataDir`, or restore a backup of the metadata. To start an empty cluster instead, erase the disks"
-),
-Step::Initialize if self.cx.options.no_init => bail!(
+            ),
+            Step::Initialize if self.cx.options.no_init => bail!(
                 "no node has an existing cluster; add the old nodes, correct `storage.dataDir`, or set `storage.createCluster`"
             ),
             Step::Initialize => {

@@ -44,6 +44,12 @@ pub fn hosts_in_automatic_maintenance(release: &Release) -> Result<Vec<String>> 
     Ok(records.filter(|(_, record)| record.maintenance.is_automatic()).map(|(host, _)| host).collect())
 }
 
+/// Returns the hosts of these nodes.
+pub fn hosts_on(release: &Release, nodes: &[&str]) -> Result<Vec<String>> {
+    let records = read(&release.read(STATE)?).into_iter();
+    Ok(records.filter(|(_, record)| nodes.contains(&record.node.as_str())).map(|(host, _)| host).collect())
+}
+
 pub fn update(cx: &Context, release: &Release, view: &View) -> Result<Records> {
     let mut records = read(&view.state);
     let Some(topology) = view.topology.as_ref().filter(|topology| !topology.is_restoring()) else { return Ok(records) };

@@ -17,6 +17,10 @@
 {{- if include "pstorage.hasSnapshots" . }}
 {{- $_ := set $sidecars "snapshotter" (list (printf "--feature-gates=CSIVolumeGroupSnapshot=%t" .Values.groupSnapshots)) }}
 {{- end }}
+{{- $targetsSecret := .Values.backupTargetsSecret }}
+{{- if (.Values.backups).targets }}
+{{- $targetsSecret = $targetsSecret | default (print .Release.Name "-backup-targets") }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "pstorage.metadata" (list . "controller") | nindent 2 }}
@@ -82,7 +86,7 @@ spec:
             {{- if include "pstorage.encryptionSecret" . }}
             - {name: encryption-keys, mountPath: /etc/pstorage/encryption-keys, readOnly: true}
             {{- end }}
-            {{- if .Values.backupTargetsSecret }}
+            {{- if $targetsSecret }}
             - {name: backup-targets, mountPath: /etc/pstorage/backup-targets, readOnly: true}
             {{- end }}
             {{- if include "pstorage.secret" . }}
@@ -126,7 +130,7 @@ spec:
         - {name: socket, emptyDir: {}}
         - {name: configuration, emptyDir: {}}
         - {name: cache, emptyDir: {}}
-        {{- with .Values.backupTargetsSecret }}
+        {{- with $targetsSecret }}
         - {name: backup-targets, secret: {secretName: {{ quote . }}, defaultMode: 256}}
         {{- end }}
         {{- range .Values.controller.volumes }}

@@ -117,6 +117,12 @@ attachment=csi-$(printf %s k8s-data csi.pstorage a | sha256sum | cut -d' ' -f1)
 create "{apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, metadata: {name: $attachment},
 	spec: {attacher: csi.pstorage, nodeName: a, source: {persistentVolumeName: data}}}"
 publish 9 k8s/a
+# refuses SETTING TEXT
+refuses() { helm upgrade pstorage "$chart" -n kube-system --reuse-values --set "$1" 2>&1 | grep "nothing has changed.*$2"; }
+refuses cluster=other '`cluster`'
+refuses key=,nodeKey= 'lose its keys'
+refuses node.kubeletDir=/var/lib/other '`node.kubeletDir`'
+refuses node.nodeSelector.absent=label '`node.nodeSelector`'
 kubectl delete volumeattachment "$attachment"
 publish 0 k8s/b
 

@@ -59,6 +59,22 @@ fn recorded_claims_are_listed_and_printed() -> Result<()> {
 }
 
 #[test]
+fn the_claims_of_a_lost_cluster_come_back_with_its_definitions() -> Result<()> {
+    with_driver("csi-lost", Keys::ScopedWithDirectories, Crashes::Never, |d| {
+        let db = create(d, "db", creation("pvc-1", 16, capability(BLOCK, SingleNodeWriter), None))?;
+        let media = create(d, "media", creation("pvc-2", 8, capability("", MultiNodeMultiWriter), None))?;
+        d.cluster.sh("mkdir nas; echo hunter2 | pstorage backup target add nas nas -P
+            for what in k8s-pvc-1 /kubernetes/k8s-pvc-2 --metadata; do pstorage backup create $what; done")?;
+        let new = crate::restore_several::successor("csi-lost-new", &d.cluster)?;
+        new.ok("backup restore --all --definitions")?;
+        let printed = new.json("csi print-volumes --claims")?;
+        assert_eq!(printed["items"].as_array().map(Vec::len), Some(4), "{printed}");
+        assert_eq!(printed, d.cluster.json("csi print-volumes --claims")?);
+        [db, media].iter().try_for_each(Claim::delete)
+    })
+}
+
+#[test]
 fn a_running_plugin_follows_the_stored_servers() -> Result<()> {
     with_driver("csi-moved", Keys::Scoped, Crashes::Never, |d| {
         d.node_options += " --state . --topology --driver-name two.csi.pstorage";
