@@ -177,7 +177,7 @@ fn mixed_cluster(root: &Path, programs: &[PathBuf; 2]) -> Result<Step, String> {
 }
 
 fn packages(root: &Path, programs: &[PathBuf; 2]) -> Result<Step, String> {
-    dist::build_all(root, &dist::Options::for_tests(programs))?;
+    dist::build_all(root, &dist::Options::for_tests(programs), dist::LOCAL_IMAGE)?;
     let paths = [PACKAGE_CHECK, "target/dist"].map(|path| root.join(path).display().to_string());
     let step = Step::new("packages", "sh", "").args(paths).args([ARCH.machine()]);
     Ok(Step { dir: work_dir(root, "packages")?, ..step })

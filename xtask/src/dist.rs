@@ -1,5 +1,7 @@
 //! `cargo xtask dist`, `deb` and `image`: build the files of a release.
 
+#[cfg(test)]
+mod chart_values;
 mod charts;
 mod contents;
 mod crates;
@@ -7,6 +9,7 @@ mod deb;
 pub mod files;
 mod image;
 mod licenses;
+pub mod publish;
 mod rpm;
 mod sbom;
 mod tarball;
@@ -21,6 +24,8 @@ use std::process::Command;
 use std::time::Duration;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The image's name in its archive, and in the charts' default values.
+pub const LOCAL_IMAGE: &str = "localhost/pstorage";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(4 * 3600);
 
 #[derive(clap::Args, Debug)]
@@ -61,8 +66,19 @@ pub fn build_image(root: &Path, options: &Options) -> Result<PathBuf, String> {
     Ok(image::build(&prepare(root, options, &[Arch::host()?], &out, false)?, &out)?.archive)
 }
 
-/// Builds all files of a release, and returns their paths.
-pub fn build_all(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String> {
+/// Puts the files of the container image into `directory`.
+pub fn build_image_files(root: &Path, options: &Options, directory: &Path) -> Result<(), String> {
+    if directory.exists() {
+        return Err(format!("{} exists; name a new directory", directory.display()));
+    } else if options.arch.len() > 1 || options.program.len() > 1 {
+        return Err("a directory holds the files of one architecture; name only one".into());
+    }
+    let all = prepare(root, options, &[Arch::host()?], &root.join("target/image-files"), false)?;
+    image::stage_files(&all[0], directory).map(drop)
+}
+
+/// Builds all files of a release, and returns their paths. The charts pull the image from `image_name`.
+pub fn build_all(root: &Path, options: &Options, image_name: &str) -> Result<Vec<PathBuf>, String> {
     let out = root.join("target/dist");
     if run_tool(Command::new("helm").arg("version")).is_err() {
         require(setup::for_kubernetes()).map_err(|_| "packaging the charts needs helm; install it, or micromamba")?;
@@ -74,7 +90,7 @@ pub fn build_all(root: &Path, options: &Options) -> Result<Vec<PathBuf>, String>
         files.push(sbom::build(contents, packages, &out)?);
     }
     files.push(image.archive);
-    files.extend(charts::build(root, &out)?);
+    files.extend(charts::build(root, &out, image_name)?);
     files.extend(tarball::build_book(&all[0], &out)?);
     let names = files.iter().filter_map(|file| file.file_name());
     let sums = out.join("SHA256SUMS");

@@ -88,6 +88,14 @@ enum Task {
     Dist(dist::Options),
     /// Build the OCI image for Kubernetes in target/image, without a container engine
     Image(dist::Options),
+    /// Put the files of the image into a new directory, as the Dockerfile does
+    ImageFiles {
+        directory: PathBuf,
+        #[command(flatten)]
+        options: dist::Options,
+    },
+    /// Run `dist`, upload its files to a GitHub repository and its registry, and put the book into target/site
+    Publish(dist::publish::Options),
 }
 
 #[derive(Args, Debug)]
@@ -147,8 +155,10 @@ fn run(root: &Path, task: Task) -> Result<Report, String> {
             println!("{}", dist::build_image(root, &options)?.display());
             return Ok(Report::default());
         }
+        Task::ImageFiles { directory, options } => dist::build_image_files(root, &options, &directory)?,
+        Task::Publish(options) => dist::publish::run(root, &options)?,
         Task::Dist(options) => {
-            dist::build_all(root, &options)?.iter().for_each(|file| println!("{}", file.display()));
+            dist::build_all(root, &options, dist::LOCAL_IMAGE)?.iter().for_each(|file| println!("{}", file.display()));
             return Ok(Report::default());
         }
     }

@@ -147,6 +147,11 @@ pub fn for_packages(has_rpm: bool) -> Vec<String> {
     install_packages(&Vec::from_iter(all.into_iter().chain(rpm)))
 }
 
+/// Installs the tools that upload a release.
+pub fn for_publishing() -> Vec<String> {
+    install_packages(&[("skopeo", "skopeo", "uploading the image"), ("gh", "gh", "creating the release")])
+}
+
 /// Installs the tools that strip and run the programs of another architecture.
 pub fn for_foreign_programs(arch: Arch) -> Vec<String> {
     if arch.is_host() {
@@ -226,7 +231,7 @@ pub fn for_kubernetes_nodes() -> Vec<String> {
     }
     let message = "target/kubernetes/bin has no kubelet; install micromamba, or set PSTORAGE_KUBERNETES_BIN";
     problems.extend(is_missing().then(|| message.into()));
-    problems
+    [problems, for_s3_servers()].concat()
 }
 
 /// Installs MinIO and SeaweedFS from conda-forge into `target/s3-servers`, with a restic that is newer than Debian's.

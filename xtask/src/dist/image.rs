@@ -1,9 +1,9 @@
 //! The container image as an OCI archive. For each architecture, its one layer has the `pstorage` binary, and Debian's programs
 //! that the CSI node plug-in and the storage pods run, with their libraries and licences.
 
-use super::VERSION;
 use super::contents::Contents;
 use super::files::{create_dir, list, read, run_tool, sha256, write};
+use super::{LOCAL_IMAGE, VERSION};
 use crate::apt::{Apt, Package, Tree};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -24,12 +24,14 @@ const PACKAGES: [&str; 11] = [
     "util-linux",
     "xfsprogs",
 ];
-const PROGRAMS: [&str; 20] = [
+const PROGRAMS: [&str; 23] = [
     "/bin/cat",
     "/bin/df",
     "/bin/gzip",
     "/bin/ls",
+    "/bin/mkdir",
     "/bin/mount",
+    "/bin/rm",
     "/bin/sh",
     "/bin/tar",
     "/bin/umount",
@@ -44,12 +46,15 @@ const PROGRAMS: [&str; 20] = [
     "/sbin/wipefs",
     "/sbin/xfs_growfs",
     "/sbin/xfs_repair",
+    "/usr/bin/env",
     "/usr/bin/head",
 ];
+const ENTRYPOINT: &str = "/usr/bin/pstorage";
+const PATH: &str = "PATH=/usr/bin:/sbin:/bin";
 const MKFS_CONFIGURATION: &str = "/etc/mke2fs.conf";
 /// The public CAs, which a restore from S3 needs.
 const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla/";
-const EMPTY_DIRS: [&str; 4] = ["etc/pstorage", "run", "tmp", "var/log"];
+const EMPTY_DIRS: [&str; 5] = ["etc/pstorage", "run", "tmp", "var/log", "var/tmp"];
 
 pub struct Image {
     pub archive: PathBuf,
@@ -73,7 +78,7 @@ pub fn build(all: &[Contents], out: &Path) -> Result<Image, String> {
     };
     image["annotations"] = json!({
         "org.opencontainers.image.ref.name": VERSION,
-        "io.containerd.image.name": format!("localhost/pstorage:{VERSION}"),
+        "io.containerd.image.name": format!("{LOCAL_IMAGE}:{VERSION}"),
     });
     write(&layout.join("index.json"), index(&[image]).to_string(), 0o644)?;
     write(&layout.join("oci-layout"), json!({ "imageLayoutVersion": "1.0.0" }).to_string(), 0o644)?;
@@ -91,7 +96,7 @@ fn add_manifest(contents: &Contents, stage: &Path, layout: &Path) -> Result<Valu
     let config = json!({
         "architecture": contents.arch.debian(),
         "os": "linux",
-        "config": { "Entrypoint": ["/usr/bin/pstorage"], "Env": ["PATH=/usr/bin:/sbin:/bin"] },
+        "config": { "Entrypoint": [ENTRYPOINT], "Env": [PATH] },
         "rootfs": { "type": "layers", "diff_ids": [diff_id] },
     });
     let config = add_blob(layout, "config.v1+json", config.to_string().as_bytes())?;
@@ -103,7 +108,7 @@ fn add_manifest(contents: &Contents, stage: &Path, layout: &Path) -> Result<Valu
 }
 
 /// Returns the packages that it has taken files from.
-fn stage_files(contents: &Contents, stage: &Path) -> Result<Vec<Package>, String> {
+pub fn stage_files(contents: &Contents, stage: &Path) -> Result<Vec<Package>, String> {
     let tree = Apt::open(&contents.root, contents.arch)?.unpack("image", &PACKAGES)?;
     let (binary, docs) = (stage.join("usr/bin/pstorage"), stage.join("usr/share/doc/pstorage"));
     write(&binary, read(&contents.program())?, 0o755)?;
@@ -173,4 +178,35 @@ fn add_blob(layout: &Path, kind: &str, content: &[u8]) -> Result<Value, String> 
     std::fs::rename(&new, layout.join("blobs").join(digest.replace(':', "/")))
         .map_err(|e| format!("{}: {e}", new.display()))?;
     Ok(json!({ "mediaType": media_type(kind), "digest": digest, "size": content.len() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text_of(file: &str) -> String {
+        std::fs::read_to_string(crate::root().join(file)).unwrap()
+    }
+
+    #[test]
+    fn the_dockerfile_builds_the_same_image() {
+        let dockerfile = text_of("Dockerfile");
+        assert!(dockerfile.ends_with(&format!("ENV {PATH}\nENTRYPOINT [\"{ENTRYPOINT}\"]\n")), "{dockerfile}");
+    }
+
+    #[test]
+    fn the_instructions_name_this_version_and_its_compiler() {
+        let builder = format!("rust:{}-", env!("CARGO_PKG_RUST_VERSION"));
+        for file in ["Dockerfile", ".github/workflows/ci.yml", ".github/workflows/release.yml"] {
+            assert!(text_of(file).contains(&builder), "{file} must use the image {builder}*");
+        }
+        for file in ["Dockerfile", "README.md", "docs/guide/kubernetes-storage.md"] {
+            let text = text_of(file);
+            let tags = Vec::from_iter(text.split("/pstorage:").skip(1));
+            assert!(
+                !tags.is_empty() && tags.iter().all(|rest| rest.starts_with(VERSION)),
+                "{file} must name {VERSION}"
+            );
+        }
+    }
 }
