@@ -11,13 +11,14 @@ pub const ALLOW_DRAIN: &str = "pstorage/allow-drain";
 pub const STOP_SERVERS: &str = "pstorage/stop-servers";
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Autoscalers and providers set these instead of cordoning the node that they drain, or before they do.
-const DRAIN_TAINTS: [&str; 5] = [
+const DRAIN_TAINTS: [&str; 4] = [
     "ToBeDeletedByClusterAutoscaler",
     "cloud.google.com/impending-node-termination",
-    "eks.amazonaws.com/nodegroup",
     "karpenter.sh/disrupted",
     "karpenter.sh/disruption",
 ];
+/// With another value, the key may only reserve a node group for some pods.
+const EKS_DRAIN_TAINT: (&str, &str) = ("eks.amazonaws.com/nodegroup", "unschedulable");
 
 #[derive(Deserialize, Default, Clone)]
 #[serde(default, rename_all = "camelCase")]
@@ -102,7 +103,9 @@ impl Node {
     }
 
     pub fn is_cordoned(&self) -> bool {
-        self.spec.unschedulable || self.spec.taints.iter().any(|taint| DRAIN_TAINTS.contains(&&*taint.key))
+        let announces_drain =
+            |Taint { key, value, .. }: &Taint| DRAIN_TAINTS.contains(&&**key) || (&**key, &**value) == EKS_DRAIN_TAINT;
+        self.spec.unschedulable || self.spec.taints.iter().any(announces_drain)
     }
 
     pub fn is_ready(&self) -> bool {
@@ -236,12 +239,14 @@ mod tests {
 
     #[test]
     fn the_taint_of_a_tool_that_drains_counts_as_a_cordon() {
-        let is_cordoned = |key: &str| {
-            let node: Node = serde_json::from_value(json!({ "spec": { "taints": [{ "key": key }] } })).unwrap();
+        let is_cordoned = |key: &str, value: &str| {
+            let node: Node =
+                serde_json::from_value(json!({ "spec": { "taints": [{ "key": key, "value": value }] } })).unwrap();
             node.with_drain_taints(&["example.org/upgrade".into()]).is_cordoned()
         };
-        assert!(is_cordoned("eks.amazonaws.com/nodegroup"));
-        assert!(is_cordoned("example.org/upgrade"));
-        assert!(!is_cordoned("example.org/gpu"));
+        assert!(is_cordoned("eks.amazonaws.com/nodegroup", "unschedulable"));
+        assert!(!is_cordoned("eks.amazonaws.com/nodegroup", "storage"));
+        assert!(is_cordoned("example.org/upgrade", ""));
+        assert!(!is_cordoned("example.org/gpu", ""));
     }
 }
