@@ -1,11 +1,12 @@
 # Replaces the functions that need the CSI sidecars. The commands of a storage pod stand in for the pods that use claims.
 
 STEPS=(images install "${CHART_STEPS[@]}")
-readonly NO_DRIVER=controller.replicas=0,node.nodeSelector.absent=label
+# All nodes share the disk of this host, which may have less free space than the default reserve.
+readonly INSTALL_VALUES=controller.replicas=0,node.nodeSelector.absent=label,storage.keepFree=2
 
 find_sidecar_images() { :; }
 step_images() { cluster load "$image"; }
-install_chart() { helm install "$release" "$chart" --create-namespace --set $NO_DRIVER "$@" >"$state/notes-$release.txt"; }
+install_chart() { helm install "$release" "$chart" --create-namespace --set $INSTALL_VALUES "$@" >"$state/notes-$release.txt"; }
 
 step_install() {
     label_zones
