@@ -1,5 +1,6 @@
 //! Requests for attributes, extended attributes and free space.
 
+use crate::case_search;
 use crate::pending::Continuation;
 use crate::privileges::{CAPABILITY, Deferred, has_set_id, is_unprivileged};
 use crate::system::{After, FileSystem, Shell};
@@ -151,7 +152,7 @@ impl FileSystem {
                     None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Stat { is_statx }),
                 }
             }
-            Op::StatFs => self.submit_meta(sh, r.unique, MetaOp::Space { ino }, Continuation::StatFs(ino)),
+            Op::StatFs => self.statfs_request(r, sh),
             Op::SetAttr(s) => {
                 let set = names::SetAttr {
                     mode: s.mode.map(|m| (m & 0o7777) as u16),
@@ -199,6 +200,12 @@ impl FileSystem {
                 }
                 let op = MetaOp::Setxattr { ino, name: name.to_vec(), value: value.to_vec(), mode };
                 self.submit_meta(sh, r.unique, op, Continuation::Done);
+            }
+            Op::GetXattr { name, size }
+                if self.settings.is_smb_share
+                    && let Some(name) = name.strip_prefix(case_search::ATTRIBUTE_PREFIX) =>
+            {
+                self.search_any_case(r.unique, ino, name, size, sh)
             }
             Op::GetXattr { name, .. } | Op::RemoveXattr { name } if !is_supported_xattr(name) => {
                 sh.reply(r.unique, Reply::error(Errno::OPNOTSUPP));

@@ -26,6 +26,9 @@ impl FileSystem {
             (Continuation::Synced(call), answer) => self.complete_sync(unique, call, answer, sh),
             (Continuation::Clearing(step, change), answer) => self.complete_step(unique, step, *change, answer, sh),
             (Continuation::Counting(counting), answer) => self.continue_count(unique, *counting, answer, sh),
+            (Continuation::CaseSearch(search), answer) => self.continue_case_search(unique, search, answer, sh),
+            (Continuation::Inherited(walk), answer) => self.continue_walk(unique, walk, answer, sh),
+            (Continuation::UserQuotas(ino), answer) => self.continue_user_statfs(unique, ino, answer.ok(), sh),
             (Continuation::CountAbandoned(ino), _) => self.end_abandoned_count(ino),
             // An unlock fails only if the session or the file no longer exists, in which case the locks are already
             // released.
@@ -208,6 +211,10 @@ impl FileSystem {
                     if ino == self.settings.root() {
                         self.last_known.space = Some(statfs);
                     }
+                }
+                (Continuation::UserStatFs(quotas), Some(mut space)) => {
+                    space.quotas.splice(..0, quotas);
+                    sh.reply(unique, Reply::statfs(&space::statfs(&space)));
                 }
                 _ => sh.reply(unique, Reply::error(Errno::IO)),
             },

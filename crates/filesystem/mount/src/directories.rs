@@ -10,6 +10,7 @@ use fuse::dirents::{DirBuf, Name};
 use fuse::reply::{Attr, Opened, Reply};
 use fuse::request::{Op, Request};
 use types::InodeId;
+use wire::directory_snapshots::SNAPSHOTS_NAME;
 use wire::names::{self, DirEntry, MetaOp};
 
 /// Entries requested per page.
@@ -31,6 +32,8 @@ pub(crate) struct Directory {
     page: Option<Page>,
     /// The offset whose name is being searched for, page by page.
     search: Option<u64>,
+    /// The inode to list as `.snapshots`, which is otherwise hidden.
+    snapshots: Option<InodeId>,
 }
 
 #[derive(Debug)]
@@ -72,7 +75,7 @@ enum ResumeAt {
 
 impl Directory {
     fn new(ino: InodeId, thread: u32) -> Directory {
-        Directory { ino, thread, parent: None, last: None, page: None, search: None }
+        Directory { ino, thread, parent: None, last: None, page: None, search: None, snapshots: None }
     }
     pub fn ino(&self) -> InodeId {
         self.ino
@@ -114,7 +117,9 @@ impl FileSystem {
             Op::OpenDir { .. } => {
                 let fh = self.next_handle;
                 self.next_handle += 1;
-                self.directories.insert(fh, Directory::new(InodeId(r.nodeid), sh.thread(r.unique)));
+                let mut directory = Directory::new(InodeId(r.nodeid), sh.thread(r.unique));
+                directory.snapshots = self.take_reconnection(directory.thread, directory.ino);
+                self.directories.insert(fh, directory);
                 sh.reply(r.unique, Reply::opened(Opened { fh, flags: 0 }));
             }
             Op::ReleaseDir { fh, .. } => {
@@ -132,7 +137,7 @@ impl FileSystem {
                     && let Some(d) = self.directories.get_mut(&read.fh)
                 {
                     let (ino, is_root) = (d.ino, d.ino == self.settings.root());
-                    *d = Directory { last: d.last, parent: is_root.then_some(ino), ..Directory::new(ino, d.thread) };
+                    *d = Directory { parent: is_root.then_some(ino), page: None, search: None, ..*d };
                     // Its reply normally arrives before the first page.
                     if !is_root {
                         self.submit_meta(
@@ -173,13 +178,15 @@ impl FileSystem {
     }
     fn reply_entries(&mut self, unique: u64, handle: u64, start: usize, listing: Listing, sh: &mut impl Shell) {
         let Listing { plus, offset, size } = listing;
-        let Some(&Directory { ino: directory, parent, page: Some(ref page), .. }) = self.directories.get(&handle)
+        let Some(&Directory { ino: directory, parent, snapshots, page: Some(ref page), .. }) =
+            self.directories.get(&handle)
         else {
             return sh.reply(unique, Reply::error(Errno::BADF));
         };
         let mut out = DirBuf::new(size);
         let dots = [(1, directory, &b"."[..]), (AFTER_DOTS, parent.unwrap_or(directory), b"..")];
-        for (next, ino, name) in dots.into_iter().filter(|(next, ..)| *next > offset) {
+        let snapshots = snapshots.map(|ino| (1, ino, SNAPSHOTS_NAME));
+        for (next, ino, name) in snapshots.into_iter().chain(dots).filter(|(next, ..)| *next > offset) {
             let name = Name { ino: ino.0, next, mode: 0o040_000, name };
             if !(if plus { out.push_plus(None, name) } else { out.push(name) }) {
                 return sh.reply(unique, out.reply());
@@ -191,6 +198,7 @@ impl FileSystem {
             // The kernel adopts a size even if it may not cache it, and an outdated one would cut reads short and zero the end of
             // a cached page. Without attributes it looks the file up itself.
             let known = e.certain
+                && !self.inherited_snapshots.is_inherited(directory)
                 && page.cache_generation == sh.cache_generation()
                 && !self.cache_timeout(e.attr.ino, sh).is_zero()
                 && self.pending.is_unchanged_since(e.attr.ino, page.requested_at);

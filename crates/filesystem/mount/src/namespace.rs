@@ -183,7 +183,13 @@ impl FileSystem {
         if name == b"." || name == b".." {
             let is_parent = name == b".." && parent != self.settings.root();
             let op = if is_parent { MetaOp::Parent { ino: parent } } else { MetaOp::Getattr { ino: parent } };
+            if is_parent {
+                self.note_reconnection(sh.thread(unique), parent);
+            }
             return self.submit_meta(sh, unique, op, Continuation::Dot { is_parent });
+        }
+        if self.look_up_inherited(unique, parent, name, sh) {
+            return;
         }
         self.recent.clear_thread(parent, name, sh.thread(unique));
         if self.retries.is_retrying(sh.thread(unique), self.now) {

@@ -1,11 +1,13 @@
 //! Kernel requests that are waiting for the cluster: their continuations, retries, interrupts and timeouts.
 
 use crate::block_counts::Counting;
+use crate::case_search::CaseSearch;
 use crate::changes::{ChangeSet, Changes, Name};
 use crate::directories::Listing;
 use crate::directory_nodes::Place;
 use crate::errors;
 use crate::files::Allocation;
+use crate::inherited_snapshots::Walk;
 use crate::locks::{LockRequest, Owner};
 use crate::metadata_cache::ParentSnapshot;
 use crate::offline::{OFFLINE_AFTER, RootQuery};
@@ -19,6 +21,7 @@ use fuse::reply::Reply;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use types::{InodeId, Nanos};
+use wire::details::Quota;
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
 /// An interrupted request fails with EINTR only after waiting this long. Signals are common and most applications do
@@ -104,6 +107,14 @@ pub(crate) enum Continuation {
     FlagsSet,
     /// Reply to STATFS for this inode.
     StatFs(InodeId),
+    /// Continue STATFS for this inode, with the quotas of the calling user.
+    UserQuotas(InodeId),
+    /// Reply to STATFS, within these quotas of the calling user.
+    UserStatFs(Vec<Quota>),
+    /// Continue to search for a name without regard to case.
+    CaseSearch(Box<CaseSearch>),
+    /// Continue a lookup among the snapshots of a directory above the mounted one.
+    Inherited(Box<Walk>),
     /// Reply to a lookup of "." or "..".
     Dot { is_parent: bool },
     /// Look up "." once the inode is known to be in the share.
@@ -172,6 +183,10 @@ impl Continuation {
             | Continuation::Acl { .. }
             | Continuation::Flags(_)
             | Continuation::StatFs(_)
+            | Continuation::UserQuotas(_)
+            | Continuation::UserStatFs(_)
+            | Continuation::CaseSearch(_)
+            | Continuation::Inherited(_)
             | Continuation::Dot { .. }
             | Continuation::InShare(_)
             | Continuation::Vanished(_)

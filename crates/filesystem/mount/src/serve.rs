@@ -73,6 +73,8 @@ pub struct ServeConfig<'a> {
     pub options: &'a Options,
     /// File system settings.
     pub settings: Settings,
+    /// The path of the mounted directory, if its `.snapshots` is to show the snapshots of a directory above it.
+    pub inherits_snapshots: Option<&'a str>,
     /// Use FUSE over io_uring if the kernel supports it.
     pub over_io_uring: bool,
     /// How far the kernel reads ahead, in KiB.
@@ -111,9 +113,13 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
     if let Some((_, workers)) = &cache {
         client.watch(workers.waker.as_fd())?;
     }
+    let mut files = FileSystem::new(plan.settings);
+    if let Some(path) = plan.inherits_snapshots {
+        files.inherit_snapshots(path);
+    }
     let share_session = plan.settings.is_nfs_share.then(|| client.node().session());
     let mut server = Server {
-        files: FileSystem::new(plan.settings),
+        files,
         logged: WritebackStats::default(),
         kernel: Kernel {
             client,

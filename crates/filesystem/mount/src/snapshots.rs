@@ -38,6 +38,21 @@ impl FileSystem {
         sh.reply(unique, Reply::opened(Opened { fh: self.next_handle - 1, flags }));
     }
 
+    /// Records that a thread has asked for the parent of a directory. The kernel does that to open a file handle, and then
+    /// searches the parent's listing for the directory's name. That one listing must have `.snapshots`.
+    pub(crate) fn note_reconnection(&mut self, thread: u32, directory: InodeId) {
+        if matches!(SnapshotInode::of(directory), Some(SnapshotInode::Listing { .. })) {
+            self.reconnecting.insert(thread, directory);
+        }
+    }
+
+    /// Returns the `.snapshots` that a thread needs to find in the directory that it opens.
+    pub(crate) fn take_reconnection(&mut self, thread: u32, opened: InodeId) -> Option<InodeId> {
+        let listing = self.reconnecting.remove(&thread)?;
+        let SnapshotInode::Listing { directory, .. } = SnapshotInode::of(listing)? else { return None };
+        (directory == opened).then_some(listing)
+    }
+
     /// Returns the inode whose entries a directory lists.
     pub(crate) fn listed_inode(&self, directory: InodeId) -> InodeId {
         match SnapshotInode::of(directory) {

@@ -1,14 +1,51 @@
 //! Free space, for statfs(2) and fallocate(2).
 
+use crate::pending::Continuation;
+use crate::system::{FileSystem, Shell};
+use client::ClientAnswer;
 use fuse::Errno;
 use fuse::reply::StatFs;
+use fuse::request::{Request, UNKNOWN_ID};
+use types::InodeId;
 use wire::details::{Quota, Space, Usage};
-use wire::names::MetaOutcome;
+use wire::names::{MetaOp, MetaOutcome};
+use wire::owner_quotas::{self, Owner, OwnerKind};
 
 /// Block size reported by statfs, in bytes.
 const BLOCK: u64 = 4096;
 /// Free inode count reported by statfs. The cluster has no separate inode limit.
 const INODES_FREE: u64 = 1 << 40;
+
+impl FileSystem {
+    /// SMB has no other way to show a quota, so the users of a share get their own as the size of the file system.
+    pub(crate) fn statfs_request(&mut self, r: &Request<'_>, sh: &mut impl Shell) {
+        let ino = InodeId(r.nodeid);
+        let caller = || if r.uid == UNKNOWN_ID { sh.caller_uid(r.unique) } else { Some(r.uid) };
+        match self.settings.is_smb_share.then(caller).flatten().filter(|uid| *uid != 0) {
+            Some(id) => {
+                let query = owner_quotas::Query::Of(Owner { kind: OwnerKind::User, id });
+                self.submit_meta(sh, r.unique, MetaOp::OwnerQuotas { ino, query }, Continuation::UserQuotas(ino));
+            }
+            None => self.submit_meta(sh, r.unique, MetaOp::Space { ino }, Continuation::StatFs(ino)),
+        }
+    }
+
+    pub(crate) fn continue_user_statfs(
+        &mut self,
+        unique: u64,
+        ino: InodeId,
+        answer: Option<ClientAnswer>,
+        sh: &mut impl Shell,
+    ) {
+        let mut then = Continuation::StatFs(ino);
+        if let Some(ClientAnswer::Meta(MetaOutcome::OwnerQuotas(reply))) = answer
+            && let owner_quotas::Reply::Quotas(quotas) = *reply
+        {
+            then = Continuation::UserStatFs(quotas);
+        }
+        self.submit_meta(sh, unique, MetaOp::Space { ino }, then);
+    }
+}
 
 /// Returns the space in the reply of a leader of any release.
 pub(crate) fn of(outcome: MetaOutcome) -> Option<Space> {

@@ -9,6 +9,7 @@ use crate::directories::Directory;
 use crate::directory_nodes::DirectoryNodes;
 use crate::files::OpenFile;
 use crate::generations::Generations;
+use crate::inherited_snapshots::InheritedSnapshots;
 use crate::locks::Locks;
 use crate::metadata_cache::MetadataCache;
 use crate::name_cache::CachedLookup;
@@ -62,6 +63,8 @@ pub struct Settings {
     pub lists_snapshots_by_time: bool,
     /// An NFS server exports the mount as a share. File handles cannot leave it, and locks outlast a crash of that server.
     pub is_nfs_share: bool,
+    /// Samba exports the mount as a share. It can search for names without regard to case, and statfs(2) shows the caller's quota.
+    pub is_smb_share: bool,
 }
 
 impl Settings {
@@ -209,6 +212,9 @@ pub struct FileSystem {
     pub(crate) metadata: MetadataCache,
     pub(crate) dentries: Dentries,
     pub(crate) directory_nodes: DirectoryNodes,
+    pub(crate) inherited_snapshots: InheritedSnapshots,
+    /// The `.snapshots` whose parent each of these threads has just looked up, and is about to list.
+    pub(crate) reconnecting: Generations<u32, InodeId, 1024>,
     pub(crate) block_counts: BlockCounts,
     pub(crate) write_errors: WriteErrors,
     pub(crate) last_known: LastKnown,
@@ -247,6 +253,8 @@ impl FileSystem {
             metadata: MetadataCache::default(),
             dentries: Dentries::default(),
             directory_nodes: DirectoryNodes::default(),
+            inherited_snapshots: InheritedSnapshots::default(),
+            reconnecting: Generations::default(),
             block_counts: BlockCounts::default(),
             write_errors: WriteErrors::default(),
             last_known: LastKnown::default(),

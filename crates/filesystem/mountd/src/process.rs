@@ -176,6 +176,7 @@ fn run(mut config: Config, ready: impl FnOnce(Incarnation)) -> Result<()> {
         point: &config.point,
         options: &config.options,
         settings: config.settings,
+        inherits_snapshots: config.subdirectory.as_deref().filter(|_| config.settings.is_smb_share),
         over_io_uring: config.over_io_uring,
         read_ahead_kib: config.read_ahead_kib,
         read_cache,

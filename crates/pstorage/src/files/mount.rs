@@ -86,6 +86,9 @@ pub struct MountArgs {
     /// The NFS share whose server will use the mount.
     #[arg(long, hide = true)]
     nfs_share: Option<String>,
+    /// Samba will use the mount, for a share with the profile `desktop`.
+    #[arg(long, hide = true)]
+    smb_share: bool,
     /// Print an empty line every second, so that the parent process can notice a hang.
     #[arg(long, hide = true, requires = "foreground")]
     heartbeat: bool,
@@ -237,6 +240,7 @@ fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<Config> {
         is_writeback,
         lists_snapshots_by_time,
         is_nfs_share: a.nfs_share.is_some(),
+        is_smb_share: a.smb_share,
     };
     Ok(Config {
         at,
