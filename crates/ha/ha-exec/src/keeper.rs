@@ -75,6 +75,11 @@ impl Parent {
     }
 }
 
+fn terminate(pid: Pid) {
+    // A stopped process would not act on it.
+    let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
+}
+
 /// Runs the command until it exits, SIGTERM arrives, or the lease of the process `worker` ends after its exit. Returns the
 /// command's exit code.
 ///
@@ -107,17 +112,18 @@ pub fn run(worker: i32, grace: Duration, only_command: bool, directory: &Path, c
         }
     }
     if processes.status().is_none() {
-        for pid in if only_command { vec![processes.child()] } else { running_descendants(&[]) } {
-            // A stopped process would not act on it.
-            let _ = kill_process(pid, Signal::TERM).and_then(|()| kill_process(pid, Signal::CONT));
-        }
+        let signalled = if only_command { vec![processes.child()] } else { running_descendants(&[]) };
+        signalled.iter().copied().for_each(terminate);
         let until = clock::now() + Nanos::from_millis(grace.as_millis() as u64);
-        let is_stopping = |processes: &mut Descendants| match processes.status() {
-            None => true,
-            Some(_) => !only_command && !processes.is_empty(),
-        };
-        while is_stopping(&mut processes) && clock::now() < until.min(parent.kill_at()) {
+        while processes.status().is_none() && clock::now() < until.min(parent.kill_at()) {
             processes.wait(None, STOPPING_TURN)?;
+        }
+        if !only_command && processes.status().is_some() {
+            // The command may have started these during its stop.
+            running_descendants(&[]).into_iter().filter(|pid| !signalled.contains(pid)).for_each(terminate);
+            while !processes.is_empty() && clock::now() < until.min(parent.kill_at()) {
+                processes.wait(None, STOPPING_TURN)?;
+            }
         }
     }
     processes.kill();

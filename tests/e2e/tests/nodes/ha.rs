@@ -85,6 +85,21 @@ fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
 }
 
 #[test]
+fn a_process_that_a_command_starts_during_its_stop_gets_sigterm() -> Result<()> {
+    let c = cluster("ha-leftover", 1, 1, LONG_BUDGET_MS)?;
+    let script = r#"
+        helper() { trap 'touch $0.terminated; exit' TERM; touch $0.started; while :; do sleep 0.1; done; }
+        trap 'helper & until test -e $0.started; do sleep 0.1; done; exit' TERM
+        touch $0.ready; while :; do sleep 0.1 || true; done"#;
+    std::fs::write(c.path("server"), script)?;
+    c.ok(&format!("ha add web -- sh {}", c.path("server").display()))?;
+    wait_until("the command's start", TIMEOUT, || c.path("server.ready").exists())?;
+    c.ok("ha stop web")?;
+    ensure!(c.path("server.terminated").exists());
+    Ok(())
+}
+
+#[test]
 fn a_restore_of_the_metadata_runs_each_resource_of_the_backup_once() -> Result<()> {
     let mut c = cluster("ha-restore", 1, 1, 12_000)?;
     let script = c.path("server");
