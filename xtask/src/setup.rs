@@ -50,6 +50,7 @@ const TESTS: &[Requirement] = &[
     ("/usr/sbin/smbd", "samba", "share tests"),
     ("/usr/share/doc/samba-vfs-modules/copyright", "samba-vfs-modules", "share tests"),
     ("smbclient", "smbclient", "share tests"),
+    ("/usr/share/doc/python3-samba/copyright", "python3-samba", "share tests"),
     ("faketime", "faketime", "wrong clocks on test hosts"),
     ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
     ("jq", "jq", "reading JSON in scripts"),

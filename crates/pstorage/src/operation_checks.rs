@@ -29,7 +29,10 @@ const WITHOUT_OPERATION: &[(&[&str], &str)] = &[
         ],
         "It runs until it is stopped.",
     ),
-    (&["csi", "generate-units", "kubernetes", "libvirt-hook", "pages", "proxmox"], "Another program calls it."),
+    (
+        &["csi", "generate-units", "kubernetes", "libvirt-hook", "pages", "proxmox", "share password-hook"],
+        "Another program calls it.",
+    ),
     (
         &[
             "auth",

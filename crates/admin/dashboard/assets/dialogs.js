@@ -38,7 +38,7 @@ function control({ choices, suggestions, optional, ...attributes }) {
     autocapitalize: "off",
     spellcheck: "false",
   };
-  if (type === "lines") return h("textarea", { ...typing, ...attributes, type: null });
+  if (type === "lines") return h("textarea", { ...typing, ...attributes, type: null, value: null }, value);
   const offers =
     suggestions &&
     h(

@@ -112,6 +112,8 @@ texts! {
     ShareName: 1..=48, "^[A-Za-z][A-Za-z0-9._-]*$", "data", "1 to 48 letters, digits, `.`, `_` and `-`, starting with a letter";
     ShareUserName: 1..=32, "^[a-z][a-z0-9._-]*$", "editor",
         "1 to 32 lower-case letters, digits, `.`, `_` and `-`, starting with a letter";
+    ShareOption: 2..=2049, r"^[^=\x00-\x1f\x7f-\x9f]+=[^\x00-\x1f\x7f-\x9f]*$", "veto files=/*.mp3/", "NAME=VALUE, on one line";
+    ShareOptionName: 1..=1024, PRINTABLE, "veto files", "the name of one of the share's options";
     ShareAddress: 2..=45, "^[0-9A-Fa-f:.]+$", "192.0.2.50", "an IP address, such as 192.0.2.50";
     ClientNetwork: 2..=49, "^[0-9A-Fa-f:.]+(/[0-9]{1,3})?$", "192.0.2.0/24", "an IP address or a network, such as 192.0.2.0/24";
     BackupPattern: 1..=200, r"^([A-Za-z0-9._*-]{1,128}|/[^\x00-\x1f\x7f-\x9f]+)$", "vm*",

@@ -1,6 +1,6 @@
 //! What the cluster stores about a share. See `docs/internals/formats/shares.md`.
 
-use crate::Network;
+use crate::{Network, Options, options};
 use anyhow::Result;
 use md4::{Digest, Md4};
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,13 @@ use wire::file_shares::SHARE_NAME_MAX;
 
 /// Twice the longest lease, which is the server's grace period, must fit into the cluster's.
 pub const LEASE_SECONDS: RangeInclusive<u32> = 5..=45;
+/// Linux renews a lease after two thirds of it, but never sooner than after 5 s. NFS-Ganesha counts whole seconds, and allows no
+/// delay. The locks of an idle client would not outlast a shorter lease.
+pub const LINUX_LEASE_SECONDS: u32 = 8;
+/// The feature level from which a definition can have options, a profile and attached shares. Earlier releases do not serve it.
+pub const SETTINGS_LEVEL: u16 = 18;
+/// The most shares that are attached to one server. Each has a mount process.
+const ATTACHED_MAX: usize = 63;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protocol {
@@ -49,6 +56,13 @@ pub struct Share {
     /// The clients that may connect. For SMB, an empty list stands for all.
     pub networks: Vec<Network>,
     pub server: Server,
+    /// What an administrator has added to the server's configuration.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: Options,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -72,6 +86,41 @@ pub struct Nfs {
 #[serde(deny_unknown_fields)]
 pub struct Smb {
     pub users: BTreeMap<String, User>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub profile: Profile,
+    /// Samba lists a directory to find a name in another case. The faster search allows only names of up to 227 bytes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub long_names: bool,
+    /// The paths of the other shares of this server, by name. They have its address, users and settings.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub attached: BTreeMap<String, String>,
+}
+
+/// A set of Samba's modules and settings.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Profile {
+    /// Plain files, as in release 0.4.
+    #[default]
+    Basic,
+    /// What Windows and macOS expect, such as alternate data streams and programs that can be run.
+    Desktop,
+}
+
+impl Profile {
+    pub fn name(self) -> &'static str {
+        match self {
+            Profile::Basic => "basic",
+            Profile::Desktop => "desktop",
+        }
+    }
+}
+
+impl Nfs {
+    /// The lease that the server grants. Release 0.4 has stored shorter ones.
+    pub fn effective_lease_seconds(&self) -> u32 {
+        self.lease_seconds.max(LINUX_LEASE_SECONDS)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -110,6 +159,17 @@ pub fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
+fn check_path(path: &str) -> Result<()> {
+    let first = transfer::path::components(path)?.first().copied();
+    ensure_as!(
+        InvalidInput,
+        first.is_some_and(|name| !name.starts_with(b".")),
+        "`{path}` cannot be shared, because the root and its hidden directories hold the volumes and the cluster's own \
+         records; share another directory"
+    );
+    Ok(())
+}
+
 pub fn check_user_name(name: &str) -> Result<()> {
     ensure_as!(
         InvalidInput,
@@ -129,6 +189,32 @@ impl Share {
         }
     }
 
+    pub fn smb(&self) -> Option<&Smb> {
+        if let Server::Smb(smb) = &self.server { Some(smb) } else { None }
+    }
+
+    /// Returns the name and the path of this share, and of each that is attached to its server.
+    pub fn paths(&self) -> impl Iterator<Item = (&str, &str)> {
+        let attached = self.smb().into_iter().flat_map(|smb| &smb.attached);
+        [(&self.name, &self.path)].into_iter().chain(attached).map(|(name, path)| (name.as_str(), path.as_str()))
+    }
+
+    /// Returns one of the shares of this server, as if it had the server to itself.
+    pub fn select(&self, name: &str) -> Option<Share> {
+        let (name, path) = self.paths().find(|(own, _)| *own == name)?;
+        let mut share = Share { name: name.into(), path: path.into(), ..self.clone() };
+        if let Server::Smb(smb) = &mut share.server {
+            smb.attached.clear();
+        }
+        Some(share)
+    }
+
+    /// Whether the definition needs [`SETTINGS_LEVEL`].
+    pub fn has_later_settings(&self) -> bool {
+        let has_any = |smb: &Smb| smb.profile != Profile::Basic || smb.long_names || !smb.attached.is_empty();
+        !self.options.is_empty() || self.smb().is_some_and(has_any)
+    }
+
     /// Returns what a client mounts.
     pub fn location(&self) -> String {
         let (ip, name) = (self.address.ip(), &self.name);
@@ -141,15 +227,18 @@ impl Share {
 
     /// Runs before a definition is stored, and before one is used.
     pub fn check(&self) -> Result<()> {
-        check_name(&self.name)?;
-        let first = transfer::path::components(&self.path)?.first().copied();
-        ensure_as!(
-            InvalidInput,
-            first.is_some_and(|name| !name.starts_with(b".")),
-            "`{}` cannot be shared, because the root and its hidden directories hold the volumes and the cluster's own \
-             records; share another directory",
-            self.path
-        );
+        let mut names = BTreeSet::new();
+        for (name, path) in self.paths() {
+            check_name(name)?;
+            check_path(path)?;
+            let is_new = names.insert(name.to_ascii_lowercase());
+            ensure_as!(
+                Exists,
+                is_new,
+                "SMB ignores case, so the server already has `{name}`; choose another with --name"
+            );
+        }
+        self.options.iter().try_for_each(|(name, value)| options::check(self.protocol(), name, value))?;
         match &self.server {
             Server::Nfs(nfs) => self.check_nfs(nfs),
             Server::Smb(smb) => smb.check(),
@@ -177,6 +266,8 @@ impl Share {
 
 impl Smb {
     fn check(&self) -> Result<()> {
+        let has_space = self.attached.len() <= ATTACHED_MAX;
+        ensure_as!(NoSpace, has_space, "a server can have {ATTACHED_MAX} further shares; add one with its own address");
         let mut uids = BTreeSet::new();
         for (name, user) in &self.users {
             check_user_name(name)?;
@@ -197,7 +288,7 @@ impl Smb {
 mod tests {
     use super::*;
 
-    const STORED: [&str; 2] = [
+    const STORED: [&str; 3] = [
         concat!(
             r#"{"name":"data","path":"/data","address":"192.0.2.50:2049","id":7,"networks":["192.0.2.0/24"],"server":"#,
             r#"{"nfs":{"read_only_networks":["::/0"],"root_squash":true,"insecure_ports":false,"lease_seconds":10}}}"#
@@ -205,6 +296,10 @@ mod tests {
         concat!(
             r#"{"name":"docs","path":"/a b","address":"[2001:db8::5]:445","id":8,"networks":[],"server":{"smb":{"users":"#,
             r#"{"web":{"uid":1000,"gid":100,"groups":[5],"read_only":false,"nt_hash":[0,0,0,0,0,0,0,0,0,0,0,0,0,0,0,1]}}}}}"#
+        ),
+        concat!(
+            r#"{"name":"docs","path":"/docs","address":"192.0.2.51:445","id":9,"networks":[],"server":{"smb":{"users":{},"#,
+            r#""profile":"desktop","long_names":true,"attached":{"sales":"/sales"}}},"options":{"veto files":"/*.tmp/"}}"#
         ),
     ];
 
@@ -215,6 +310,13 @@ mod tests {
             share.check().unwrap();
             assert_eq!(serde_json::to_string(&share).unwrap(), text);
             assert!(serde_json::from_str::<Share>(&text.replace(r#""id""#, r#""kerberos":true,"id""#)).is_err());
+        }
+    }
+
+    #[test]
+    fn only_a_definition_that_0_4_cannot_read_needs_the_later_level() {
+        for (index, text) in STORED.into_iter().enumerate() {
+            assert_eq!(serde_json::from_str::<Share>(text).unwrap().has_later_settings(), index == 2);
         }
     }
 

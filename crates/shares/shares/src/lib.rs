@@ -6,10 +6,15 @@
 
 mod definition;
 mod network;
+mod options;
 mod packages;
 pub mod serve;
 pub mod store;
 
-pub use definition::{LEASE_SECONDS, Nfs, Protocol, Server, Share, Smb, User, check_name, check_user_name, nt_hash};
+pub use definition::{
+    LEASE_SECONDS, LINUX_LEASE_SECONDS, Nfs, Profile, Protocol, SETTINGS_LEVEL, Server, Share, Smb, User, check_name,
+    check_user_name, nt_hash,
+};
 pub use network::Network;
+pub use options::{Options, check_with_samba, normalize_option};
 pub use packages::missing_package;

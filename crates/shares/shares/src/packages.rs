@@ -17,15 +17,19 @@ fn has_module(name: &str) -> bool {
     ["/usr", "/usr/local"].into_iter().any(is_in)
 }
 
+pub(crate) fn has_samba_module(name: &str) -> bool {
+    has_module(&format!("samba/vfs/{name}.so"))
+}
+
 /// Returns the cause and the remedy if this host cannot serve the protocol.
 pub fn missing_package(protocol: Protocol) -> Option<&'static str> {
     match protocol {
         Protocol::Nfs => (!has_program("ganesha.nfsd") || !has_module("ganesha/libfsalvfs.so"))
             .then_some("NFS-Ganesha is not installed; install the packages nfs-ganesha and nfs-ganesha-vfs"),
-        Protocol::Smb if !has_program("smbd") || !has_program("net") => {
+        Protocol::Smb if !["smbd", "net", "smbcontrol"].into_iter().all(has_program) => {
             Some("Samba is not installed; install the package samba")
         }
-        Protocol::Smb => (!has_module("samba/vfs/shadow_copy2.so"))
+        Protocol::Smb => (!has_samba_module("shadow_copy2"))
             .then_some("Samba's module shadow_copy2 is not installed; install the package samba-vfs-modules"),
     }
 }

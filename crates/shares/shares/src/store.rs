@@ -1,12 +1,12 @@
 //! Keeps each share's definition in an extended attribute of its directory in [`SHARES_DIRECTORY`].
 
-use crate::Share;
+use crate::{SETTINGS_LEVEL, Share};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use session::link::Link;
 use session::locks::{self, CHANGE_TIMEOUT};
 use session::observer::Observer;
-use session::records::{Envelope, Record};
+use session::records::{Envelope, Record, require_level};
 use session::{ensure_as, error_as, files};
 use transfer::path;
 use types::InodeId;
@@ -42,7 +42,10 @@ impl Record for ShareRecord {
     }
 
     fn too_large() -> anyhow::Error {
-        error_as!(NoSpace, "the share would have too many users or networks; remove some, or add another share")
+        error_as!(
+            NoSpace,
+            "the share would have too many users, networks or options; remove some, or add another share"
+        )
     }
 }
 
@@ -54,6 +57,29 @@ pub fn get(link: &mut Link, name: &str) -> Result<(InodeId, Share)> {
     let ino = ShareRecord::find(link, name)?.ok_or_else(|| not_found(name))?;
     let record = ShareRecord::read(link, name, ino)?.ok_or_else(|| not_found(name))?;
     Ok((ino, record.share))
+}
+
+/// Like [`get`], but for an attached share it returns the share whose server that uses.
+pub fn get_server(link: &mut Link, name: &str) -> Result<(InodeId, Share)> {
+    match server_of_attached(link, name)? {
+        Some(server) => get(link, &server),
+        None => get(link, name),
+    }
+}
+
+/// Returns the name of the share to whose server `name` is attached.
+pub fn server_of_attached(link: &mut Link, name: &str) -> Result<Option<String>> {
+    let has_it = |share: &Share| share.smb().is_some_and(|smb| smb.attached.contains_key(name));
+    Ok(readable(link)?.into_iter().find(has_it).map(|share| share.name))
+}
+
+/// Like [`all`], without warnings.
+pub fn readable(link: &mut Link) -> Result<Vec<Share>> {
+    struct Quiet;
+    impl Observer for Quiet {
+        fn warn(&self, _: &str) {}
+    }
+    all(link, &Quiet)
 }
 
 /// Returns the shares that can be read, and warns of the others.
@@ -69,17 +95,35 @@ pub fn lock(link: &mut Link) -> Result<()> {
 
 pub fn write(link: &mut Link, ino: InodeId, share: &Share) -> Result<()> {
     share.check()?;
+    check_level(link, share)?;
     let record = ShareRecord { version: VERSION, share: share.clone() };
     ShareRecord::write(link, ino, &record).with_context(|| format!("cannot store share `{}`", share.name))
 }
 
-pub fn create(link: &mut Link, share: &Share) -> Result<()> {
-    let (parent, name) = (files::create_directory(link, SHARES_DIRECTORY)?, &share.name);
-    if let Some(ino) = ShareRecord::find(link, name)? {
-        let exists = link.meta(ShareRecord::read_operation(ino))?.is_ok();
-        ensure_as!(Exists, !exists, "share `{name}` exists; remove it, or choose another name with --name");
-        delete(link, name)?;
+fn check_level(link: &mut Link, share: &Share) -> Result<()> {
+    if !share.has_later_settings() {
+        return Ok(());
     }
+    require_level(link, SETTINGS_LEVEL, "a share with options, the profile `desktop` or another share's server")
+}
+
+/// Fails if a share has the name, whether or not it has a server of its own.
+pub fn check_unused(link: &mut Link, name: &str) -> Result<()> {
+    let has_record = match ShareRecord::find(link, name)? {
+        Some(ino) => link.meta(ShareRecord::read_operation(ino))?.is_ok(),
+        None => false,
+    };
+    let exists = has_record || server_of_attached(link, name)?.is_some();
+    ensure_as!(Exists, !exists, "share `{name}` exists; remove it, or choose another name with --name");
+    Ok(())
+}
+
+pub fn create(link: &mut Link, share: &Share) -> Result<()> {
+    check_level(link, share)?;
+    share.paths().try_for_each(|(name, _)| check_unused(link, name))?;
+    let (parent, name) = (files::create_directory(link, SHARES_DIRECTORY)?, &share.name);
+    // An interrupted command may have left the directory.
+    delete(link, name)?;
     let has_space = !ShareRecord::is_full(link)?;
     ensure_as!(NoSpace, has_space, "the cluster has {SHARES_MAX} shares, which is the limit; remove one");
     let new = files::new_inode(0o700);

@@ -115,7 +115,18 @@ fn shares_and_their_users_are_managed_by_role() -> Result<()> {
     check(&c, "share user list docs", ".users[0] | .gid == 1000 and .groups == [100, 101] and .read_only")?;
     b.act("Set password: editor of docs", &twice("the second password"), "Set the password")?;
     b.shows(&["2 shares", "Acts as root", "Read-only"])?;
+    b.act("Edit: editor of docs", &[("groups", "102"), ("read_only", "")], "Changed user")?;
+    check(&c, "share user list docs", ".users[0] | .groups == [102] and .read_only == false")?;
+    b.act("Server options: docs", &[("options", "veto files = /*.tmp/")], "Changed the server options")?;
+    b.shows(&["veto files = /*.tmp/"])?;
+    b.act("Server options: docs", &[("options", "comment = Documents")], "Changed the server options")?;
+    b.shows(&["comment = Documents"])?;
+    b.act("Edit: docs", &[("profile", "basic")], "Changed docs")?;
+    check(&c, "share list", r#".shares[1] | .options == {comment: "Documents"} and .profile == "basic""#)?;
+    b.act("Attach share: docs", &[("path", "/data"), ("name", "sales")], "//127.0.0.51/sales")?;
+    b.shows(&["Those of docs"])?;
     check_widths(&mut b, "shares")?;
+    b.destroy("Remove: sales", "but no user and no file", "sales", "Removed share sales")?;
     b.destroy("Remove: editor of docs", "the password and the sessions of user editor", "editor", "Removed")?;
     check(&c, "share user list docs", ".users == []")?;
 
@@ -127,7 +138,10 @@ fn shares_and_their_users_are_managed_by_role() -> Result<()> {
     b.go("shares")?;
     b.destroy("Remove: data", "but no file in /data", "data", "Removed share data")?;
     b.shows(&["1 share"])?;
-    assert_eq!(offered_actions(&mut b)?, ["Add share", "Change clients: docs", "Remove: docs"]);
+    assert_eq!(
+        offered_actions(&mut b)?,
+        ["Add share", "Change clients: docs", "Edit: docs", "Attach share: docs", "Remove: docs"]
+    );
     c.ok("web user set helpdesk --role viewer")?;
     b.wait_for_text("aside", &["Viewer"])?;
     assert_eq!(offered_actions(&mut b)?, [""; 0]);

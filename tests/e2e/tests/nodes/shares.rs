@@ -1,5 +1,7 @@
 //! NFS and SMB shares on hosts in namespaces, with clients in user space on the bridge.
 
+mod office;
+
 use crate::fixture::TIMEOUT;
 use crate::networks::Nodes;
 use anyhow::{Context, Result, ensure};
@@ -34,6 +36,12 @@ struct Shares {
 }
 
 impl Shares {
+    fn start(test: &str) -> Result<Shares> {
+        let mut nodes = Nodes::start(test)?;
+        let root = nodes.cluster.mount(&mut nodes.hosts, 1, "")?.display().to_string();
+        Ok(Shares { nodes, root })
+    }
+
     /// Runs a script on the bridge, and returns whether it has succeeded, and its output.
     fn try_client(&mut self, script: &str) -> Result<(bool, String)> {
         let mut command = self.nodes.hosts.bridge().command("sh");
@@ -98,6 +106,10 @@ impl Shares {
             ("user add data writer --uid 5 -P", "has no users"),
             ("user add docs second --uid 1200 -P", "uid 1200"),
             ("user add docs second --uid 0 -P", "must be from 1"),
+            ("add smb /data --name other --server data", "is an NFS share"),
+            ("set data --option Squash=none", "who has access"),
+            ("set data --profile basic", "only to SMB"),
+            ("set data --path /none", "does not exist"),
             ("remove other", "there is no share"),
         ] {
             self.refused(args, text)?;
@@ -121,9 +133,6 @@ impl Shares {
         ensure!(self.admin("seq 100000 | cmp - data/by-smb; stat -c %u:%g data/by-smb")? == "1200:1300\n");
         self.expect("smb writer%wrong ls", false, "LOGON_FAILURE")?;
         self.expect("smb % ls", false, "ACCESS_DENIED")?;
-        let change =
-            "printf '%s\\n' secret-1 own-secret own-secret | smbpasswd -c /dev/null -s -r 192.168.0.51 -U writer";
-        self.expect(change, false, "Access Denied")?;
         self.expect("smb writer%secret-1 ls", true, "by-smb")?;
         self.admin("p share set docs --allow 192.168.1.0/24")?;
         self.expect("smb writer%secret-1 ls", false, "negotiation failed")?;
@@ -172,8 +181,12 @@ impl Shares {
     }
 
     fn handles_cannot_leave_the_share(&mut self) -> Result<()> {
+        // The new mount has nothing in its cache.
+        self.admin("p ha restart data")?;
         let host = self.nfs_host()?;
         for (path, is_inside) in [
+            // The kernel has to find the names of a directory's parents, although no listing has `.snapshots`.
+            ("data/.snapshots/monday/sub", true),
             ("data/unseen", true),
             ("data/linked", true),
             ("data/.snapshots/monday/first", true),
@@ -218,6 +231,19 @@ impl Shares {
         self.admin("p ha cleanup data; while p ha status | grep -q 'the mount has exited'; do sleep 0.2; done")
             .map(drop)
     }
+
+    fn the_nfs_share_follows_its_path(&mut self) -> Result<()> {
+        self.admin("mkdir new; touch new/replacement; mv data old; mv new data")?;
+        self.expect("nfs-ls $(nfs '')", true, "replacement")
+    }
+
+    /// NFS-Ganesha only logs an invalid export, and listens all the same.
+    fn an_nfs_server_without_its_export_has_failed(&mut self) -> Result<()> {
+        self.admin("p share set data --option MaxRead=invalid")?;
+        self.nodes.wait_for(1, "ha status", "does not export")?;
+        self.admin("p share set data --option MaxRead=65536 --option NFSv4.Slot_Table_Size=32; p ha cleanup data")?;
+        self.expect("nfs-ls $(nfs '')", true, "replacement")
+    }
 }
 
 fn can_share() -> bool {
@@ -231,9 +257,7 @@ fn a_server_or_mount_that_hangs_is_restarted_unless_it_waits_for_the_cluster() -
     if !can_share() {
         return Ok(());
     }
-    let mut nodes = Nodes::start("share-hangs")?;
-    let root = nodes.cluster.mount(&mut nodes.hosts, 1, "")?.display().to_string();
-    let mut s = Shares { nodes, root };
+    let mut s = Shares::start("share-hangs")?;
     s.admin(
         "mkdir -m 777 data; echo from a mount >data/first
          p share add nfs /data --address 192.168.0.50 --allow 192.168.0.254 --lease 5s
@@ -277,11 +301,9 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     if !can_share() {
         return Ok(());
     }
-    let mut nodes = Nodes::start("shares")?;
-    let root = nodes.cluster.mount(&mut nodes.hosts, 1, "")?.display().to_string();
+    let mut s = Shares::start("shares")?;
     // The third host lacks a package.
-    nodes.sh(3, "mount -t tmpfs tmpfs /usr/lib/*/ganesha")?;
-    let mut s = Shares { nodes, root };
+    s.nodes.sh(3, "mount -t tmpfs tmpfs /usr/lib/*/ganesha")?;
     s.admin(
         "mkdir -m 777 data; echo from a mount >data/first; touch data/linked; ln data/linked linked
          p share add nfs /data --address 192.168.0.50 --allow 192.168.1.0/24,fd00::/64 --lease 5s
@@ -289,6 +311,7 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
          echo secret-1 | p share user add docs writer --uid 1200 --gid 1300 -P",
     )?;
     s.nodes.wait_for(1, "ha status", "on host3 failed: NFS-Ganesha is not installed")?;
+    ensure!(s.share("data")?["lease_seconds"] == 8, "Linux cannot keep a lease of 5 s");
     s.mistakes_are_refused()?;
     s.nfs_admits_only_its_networks()?;
     s.smb_admits_only_its_users()?;
@@ -302,7 +325,11 @@ fn a_directory_is_shared_over_nfs_and_smb() -> Result<()> {
     s.the_nfs_server_gets_no_error_after(END_SESSION)?;
     s.the_nfs_server_gets_no_error_after("kill -9 $mount")?;
 
-    s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e data/by-nfs")?;
+    s.the_nfs_share_follows_its_path()?;
+    s.an_nfs_server_without_its_export_has_failed()
+        .with_context(|| s.nodes.run(1, "event list --lines 30").unwrap_or_default())?;
+
+    s.admin("p share remove data; p share remove docs; test -z \"$(ls .shares)\"; test -e old/by-nfs")?;
     ensure!(s.can_lock());
     (1..=3).try_for_each(|host| s.nodes.sh(host, "! pidof ganesha.nfsd smbd").map(drop))
 }

@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { UNKNOWN, count } from "../format.js";
 import { alert, card, empty, facts, keyed, note, stateBadge, table } from "../ui.js";
 import { directoryLink } from "./files.js";
-import { addShareButton, shareButtons, shareUserButtons } from "./share-actions.js";
+import { addShareButton, optionLines, shareButtons, shareUserButtons } from "./share-actions.js";
 
 const STATES = {
   running: ["good", "Running"],
@@ -20,7 +20,13 @@ const STATES = {
 const lines = networks => networks?.length > 0 && networks.map(network => h("div", network));
 
 function access(share) {
-  if (share.protocol === "smb") return [["Clients", lines(share.allow) || "Any"]];
+  if (share.server !== share.name) return [["Users and settings", `Those of ${share.server}`]];
+  if (share.protocol === "smb") {
+    return [
+      ["Clients", lines(share.allow) || "Any"],
+      ["Profile", share.profile === "desktop" ? "Desktop" : "Basic"],
+    ];
+  }
   return [
     ["May read and write", lines(share.allow) || "No client"],
     ["May only read", lines(share.allow_read)],
@@ -29,8 +35,9 @@ function access(share) {
   ];
 }
 
-function problems({ name, state, failures }) {
-  const texts = failures.map(failure => `${failure}. Once that is corrected, run \`pstorage ha cleanup ${name}\`.`);
+function problems({ server, path, state, failures, has_directory }) {
+  const texts = failures.map(failure => `${failure}. Once that is corrected, run \`pstorage ha cleanup ${server}\`.`);
+  if (!has_directory) texts.push(`It serves nothing, because there is no directory at ${path}. Put one there, or edit the share.`);
   if (state === "missing") texts.push("Its HA service has been removed. Remove the share, and add it again.");
   const alerts = texts.map(text => alert("bad", text));
   return h("div.page", alerts);
@@ -55,8 +62,10 @@ function shareCard(share) {
     [`${share.protocol.toUpperCase()} clients use`, [share.location, note(`port ${share.port}`)]],
     ["Directory", directoryLink(share.path)],
     ...access(share),
+    ["Server options", lines(optionLines(share))],
   ]);
-  return keyed(`share-${share.name}`, card(share.name, shareButtons(share), problems(share), summary, share.users && userTable(share)));
+  const users = share.users && share.server === share.name && userTable(share);
+  return keyed(`share-${share.name}`, card(share.name, shareButtons(share), problems(share), summary, users));
 }
 
 export const sharesPage = {

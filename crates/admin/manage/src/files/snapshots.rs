@@ -48,7 +48,9 @@ impl Files<'_> {
         self.with_link(|link| {
             let rollback = directory_snapshots::check_rollback(link, name, self.0.expected.snapshot)?;
             observer.enable_cancellation()?;
+            let shared = crate::shares::SharedDirectories::below(link, &[name.path]);
             let result = rollback.run(link, observer);
+            shared.report_changes(link, observer);
             if result.is_err() {
                 let SnapshotName { path, name } = name;
                 observer.warn(&format!(

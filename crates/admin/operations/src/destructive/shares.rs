@@ -3,13 +3,18 @@
 use super::count;
 use crate::{Destruction, Impact};
 use manage::Cluster;
-use manage::shares::{Server, find_user};
+use manage::shares::{Server, check_removable, find_user};
 
 pub fn removal(name: &str) -> Destruction {
     let action = format!("Remove share `{name}`");
     let name = name.to_owned();
     Destruction::new("remove_share", action, move |cluster: &Cluster| {
         let share = cluster.shares().get(&name)?;
+        if let Some(own) = share.select(&name).filter(|_| share.name != name) {
+            let loss = format!("share `{name}` at {}, but no user and no file in `{}`", own.location(), own.path);
+            return Ok(Impact::new((share.id, own.path), Some(loss)));
+        }
+        check_removable(&share)?;
         let users = match &share.server {
             Server::Nfs(_) => Vec::new(),
             Server::Smb(smb) => Vec::from_iter(smb.users.keys()),

@@ -17,6 +17,10 @@ pub fn definition(share: &shares::Share) -> Value {
     json!(ShareDefinition::from(share))
 }
 
+pub fn user(name: &str, user: &shares::User) -> Value {
+    json!(ShareUser::new(name, user))
+}
+
 pub fn users(users: &Users) -> Value {
     json!({ "users": ShareUser::all(users) })
 }

@@ -7,7 +7,8 @@ use crate::paging::{Page, Paging};
 use crate::secrets::UserPassword;
 use crate::values::{Int, ShareName, ShareUserName};
 use crate::{Call, Destruction, Error, destructive};
-use manage::shares::{User, Users, nt_hash};
+use manage::ErrorKind;
+use manage::shares::{User, UserChange, Users, nt_hash};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +33,7 @@ pub struct ShareUser {
 }
 
 impl ShareUser {
-    fn new(name: &str, user: &User) -> ShareUser {
+    pub fn new(name: &str, user: &User) -> ShareUser {
         let User { uid, gid, read_only, .. } = *user;
         ShareUser { name: name.into(), uid, gid, groups: user.groups.clone(), read_only }
     }
@@ -81,6 +82,34 @@ pub fn add(
     let value = ShareUser::new(&new.name, &user);
     call.cluster.shares().add_user(&at.share, &new.name, user)?;
     Ok(Created { value, is_new: true })
+}
+
+/// What is absent stays as it is.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ShareUserChange {
+    /// The primary group id.
+    gid: Option<SambaId>,
+    /// The ids of further groups. The list replaces the previous one.
+    groups: Option<Vec<SambaId>>,
+    /// Lets the user change nothing, whatever the permissions say.
+    read_only: Option<bool>,
+}
+
+pub fn change(
+    call: Call,
+    (Path(at), Body(to)): (Path<InShareUser>, Body<ShareUserChange>),
+) -> Result<Json<ShareUser>, Error> {
+    let change = UserChange {
+        gid: to.gid.map(Int::get),
+        groups: to.groups.map(|groups| groups.into_iter().map(Int::get).collect()),
+        read_only: to.read_only,
+    };
+    if change.is_empty() {
+        return Err(Error::of(ErrorKind::InvalidInput, "the body names nothing to change"));
+    }
+    let user = call.cluster.shares().change_user(&at.share, &at.user, &change)?;
+    Ok(Json(ShareUser::new(&at.user, &user)))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -50,11 +50,14 @@ pub fn add(all: &mut Vec<Operation>) {
             ["share list"], reads(),
             "List the NFS and SMB shares, by name.";
         "POST /shares", add_share, UNSCOPED, shares::add,
-            ["share add"], acts("Share `{path}` over {protocol} at {address}"),
+            ["share add"], acts("Share `{path}` over {protocol}"),
             "Share a directory. The response does not wait until the share runs.";
         "PATCH /shares/{share}", change_share, UNSCOPED, shares::change,
-            ["share set"], acts("Change the clients of share `{share}`"),
-            "Change which clients may use a share. SMB clients are disconnected, and reconnect.";
+            ["share set"], acts("Change share `{share}`"),
+            "Change the directory, the clients or the profile of a share. SMB clients are disconnected, and reconnect.";
+        "PATCH /shares/{share}/options", change_share_options, ADMINISTRATOR, shares::change_options,
+            ["share set"], acts("Change the server options of share `{share}`"),
+            "Add options to the configuration of a share's Samba or NFS-Ganesha, or remove them. The server restarts.";
         "DELETE /shares/{share}", remove_share, UNSCOPED, shares::remove,
             ["share remove"], destroys(shares::removal),
             "Stop a share, and delete it with its users. The directory and its files stay.";
@@ -64,11 +67,14 @@ pub fn add(all: &mut Vec<Operation>) {
         "POST /shares/{share}/users", add_share_user, ADMINISTRATOR, share_users::add,
             ["share user add"], acts("Add user `{name}` to share `{share}`"),
             "Add a user to an SMB share. The files' permissions apply to the user's ids.";
+        "PATCH /shares/{share}/users/{user}", change_share_user, ADMINISTRATOR, share_users::change,
+            ["share user set"], acts("Change user `{user}` of share `{share}`"),
+            "Change the groups or the rights of a share's user. The sessions of that user end.";
         "PUT /shares/{share}/users/{user}/password", set_share_password, ADMINISTRATOR, share_users::set_password,
             ["share user password"], acts("Set the password of user `{user}` of share `{share}`"),
-            "Change the password of a share's user. All clients of the share are disconnected, and reconnect.";
+            "Change the password of a share's user. The sessions of that user end.";
         "DELETE /shares/{share}/users/{user}", remove_share_user, ADMINISTRATOR, share_users::remove,
             ["share user remove"], destroys(share_users::removal),
-            "Remove a user from a share. All clients of the share are disconnected, and those of other users reconnect.";
+            "Remove a user from a share. The sessions of that user end.";
     }
 }

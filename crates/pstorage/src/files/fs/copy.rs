@@ -4,6 +4,7 @@ use super::progress;
 use super::snapshot_guard::Consent;
 use crate::observer::Terminal;
 use anyhow::{Result, bail};
+use manage::shares::SharedDirectories;
 use serde_json::json;
 use session::link::Link;
 use terminal::compat;
@@ -97,7 +98,10 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
 pub fn mv(link: &mut Link, a: &Mv) -> Result<()> {
     let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
     let how = RenameOptions { no_replace: a.no_replace, exact: a.no_target_directory };
-    let moved = transfer::rename(link, sources, target, &how)?;
+    let shared = SharedDirectories::below(link, &a.paths);
+    let moved = transfer::rename(link, sources, target, &how);
+    shared.report_changes(link, &Terminal::default());
+    let moved = moved?;
     if a.json {
         println!("{}", json!({ "moved": moved }));
     }

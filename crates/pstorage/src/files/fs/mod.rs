@@ -13,6 +13,7 @@ use crate::admin::revoke;
 use crate::observer::Terminal;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
+use manage::shares::SharedDirectories;
 use serde_json::json;
 use session::cluster::ClusterSpec;
 use session::link::Link;
@@ -267,7 +268,10 @@ fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
             while_output_is_open()
         }),
         FsCommand::Rm { recursive, paths, .. } => {
-            paths.iter().try_for_each(|path| transfer::remove(link, path, recursive))
+            let shared = SharedDirectories::below(link, &paths);
+            let result = paths.iter().try_for_each(|path| transfer::remove(link, path, recursive));
+            shared.report_changes(link, &Terminal::default());
+            result
         }
         FsCommand::Mkdir { parents, path } => transfer::mkdir(link, &path, parents),
         FsCommand::Info { json, path } => show::info(link, &path, json),

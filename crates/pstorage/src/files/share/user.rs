@@ -2,9 +2,10 @@
 
 use super::print;
 use crate::setup::auth::read_password;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use clap::builder::BoolishValueParser;
 use manage::Cluster;
-use manage::shares::{User, Users, check_new_user, check_user_name, find_user, nt_hash};
+use manage::shares::{User, UserChange, Users, check_new_user, check_user_name, find_user, nt_hash};
 use operations::{destructive, printed};
 use serde_json::json;
 use terminal::table::{Cell, Table};
@@ -60,7 +61,24 @@ enum Command {
         /// The share.
         share: String,
     },
-    /// Change a user's password. All clients of the share are disconnected, and reconnect.
+    /// Change a user's groups or rights. The sessions of that user end.
+    #[command(after_help = "Examples:
+  pstorage share user set docs editor --groups 100,200
+  pstorage share user set docs editor --read-only yes")]
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// The primary group id.
+        #[arg(long)]
+        gid: Option<u32>,
+        /// The ids of further groups. The list replaces the previous one, and the option without a list empties it.
+        #[arg(long, value_name = "GIDS", value_delimiter = ',', num_args = 0..=1)]
+        groups: Option<Vec<u32>>,
+        /// Whether the user can change nothing, whatever the permissions say.
+        #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+        read_only: Option<bool>,
+    },
+    /// Change a user's password. The sessions of that user end.
     #[command(after_help = "Example:\n  pstorage share user password docs editor")]
     Password {
         #[command(flatten)]
@@ -69,7 +87,7 @@ enum Command {
         #[arg(short = 'P', long)]
         password_stdin: bool,
     },
-    /// Remove a user. All clients of the share are disconnected, and those of other users reconnect.
+    /// Remove a user. The sessions of that user end.
     #[command(visible_alias = "rm", after_help = "Example:\n  pstorage share user remove docs editor")]
     Remove {
         #[command(flatten)]
@@ -136,6 +154,12 @@ pub(super) fn run(cluster: &Cluster, a: &UserArgs, as_json: bool) -> Result<()> 
         }
         Command::List { share } if as_json => println!("{}", printed::shares::users(&shares.users(share)?)),
         Command::List { share } => print_list(&shares.users(share)?, share),
+        Command::Set { target: Target { share, user }, gid, groups, read_only } => {
+            let change = UserChange { gid: *gid, groups: groups.clone(), read_only: *read_only };
+            ensure!(!change.is_empty(), "nothing to change; see `pstorage share user set --help`");
+            let json = printed::shares::user(user, &shares.change_user(share, user, &change)?);
+            print(as_json, &json, &format!("User `{user}` of share `{share}` was changed."));
+        }
         Command::Password { target, password_stdin } => {
             find_user(&mut shares.get(&target.share)?, &target.user)?;
             shares.set_password(&target.share, &target.user, &read_new_password(*password_stdin)?)?;

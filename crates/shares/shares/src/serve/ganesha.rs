@@ -1,7 +1,10 @@
 //! Runs NFS-Ganesha, and keeps the cluster's grace period in step with the server's.
 
+use super::probe::{self, Probe};
 use super::sandbox::{self, FILES, ROOT};
-use super::{Process, Repeated, Service};
+use super::target::Target;
+use super::{Process, Reconfigured, Repeated, Service};
+use crate::options::GANESHA_BLOCKS;
 use crate::{Network, Server, Share};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
@@ -31,6 +34,7 @@ const BEGIN_GRACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Ganesha {
     name: String,
+    target: Target,
     /// That of `files`.
     session: SessionId,
     /// The server has started without any record of a client.
@@ -60,28 +64,42 @@ fn configuration(share: &Share) -> Result<String> {
         }
     }
     let (name, id, ip, port) = (&share.name, share.id, share.address.ip(), share.address.port());
-    let (lease, grace, fsid) = (nfs.lease_seconds, 2 * nfs.lease_seconds, id >> 1);
+    // The probe reads no data, and only root on this node can connect as it does.
+    let monitor = probe::loopback(ip);
+    clients += &format!(
+        "  CLIENT {{ Clients = {monitor}; Access_Type = MDONLY_RO; Protocols = 4; PrivilegedPort = true; Squash = all; }}\n"
+    );
+    let [export, core, version_4, cache, log] = GANESHA_BLOCKS.map(|block| {
+        let line =
+            |(name, value): (&String, _)| Some(format!(" {} = {value};", name.strip_prefix(block)?.strip_prefix('.')?));
+        String::from_iter(share.options.iter().filter_map(line))
+    });
+    let lease = nfs.effective_lease_seconds();
+    let (grace, fsid) = (2 * lease, id >> 1);
     let (squash, is_secure) = (if nfs.root_squash { "root_squash" } else { "no_root_squash" }, !nfs.insecure_ports);
     // A handle contains the mount's device number, which differs between nodes. `Major64` drops the minor number, and the major
     // number of a FUSE mount is always zero. Other hosts change the files too, so Ganesha must cache no attribute or name.
+    // Release 6 would exit without CAP_SYS_RESOURCE, which containers lack. Release 4 ignores the option that allows that.
     Ok(format!(
         r#"NFS_CORE_PARAM {{
   Bind_addr = {ip}; NFS_Port = {port}; Protocols = 4;
   Enable_UDP = false; Enable_NLM = false; Enable_RQUOTA = false; Clustered = false;
+  Allow_Set_Io_Flusher_Fail = true;{core}
 }}
 NFS_KRB5 {{ Active_krb5 = false; }}
 NFSv4 {{
   Lease_Lifetime = {lease}; Grace_Period = {grace};
   RecoveryBackend = fs; RecoveryRoot = "{STATE}";
   Server_Owner = "pstorage-{id:016x}"; Server_Scope = "pstorage-{id:016x}";
-  Only_Numeric_Owners = true; Delegations = false;
+  Only_Numeric_Owners = true; Delegations = false;{version_4}
 }}
-MDCACHE {{ Dir_Chunk = 0; }}
+MDCACHE {{ Dir_Chunk = 0;{cache} }}
+LOG {{{log} }}
 EXPORT {{
   Export_Id = 1; Path = "{FILES}"; Pseudo = "/{name}"; Filesystem_Id = {fsid}.1;
   Protocols = 4; Transports = TCP; SecType = sys; Attr_Expiration_Time = 0;
   Access_Type = None; PrivilegedPort = {is_secure};
-  Squash = {squash}; Anonymous_Uid = 65534; Anonymous_Gid = 65534;
+  Squash = {squash}; Anonymous_Uid = 65534; Anonymous_Gid = 65534;{export}
   FSAL {{ Name = VFS; fsid_type = Major64; }}
 {clients}}}
 "#
@@ -122,7 +140,8 @@ fn watch_grace_period() -> io::Result<Arc<AtomicBool>> {
 }
 
 impl Ganesha {
-    pub fn start(link: &mut Link, share: &Share) -> Result<Ganesha> {
+    pub fn start(link: &mut Link, target: &Target) -> Result<Ganesha> {
+        let share = &target.share;
         let name = share.name.clone();
         // Over io_uring, the kernel fails the requests that it was passing to a mount when that died.
         let mut files = Process::mount(&link.at, &share.path, FILES, &["--nfs-share", &name, "-o", "queue=device"])?;
@@ -147,7 +166,19 @@ impl Ganesha {
         command.args(["-p", &format!("{ROOT}/ganesha.pid")]).env("DBUS_SYSTEM_BUS_ADDRESS", "unix:path=/dev/null");
         let server = Process::start("NFS-Ganesha", &mut command)?;
         let (status, has_left_grace) = (Repeated::new(), None);
-        Ok(Ganesha { name, session, refuses_reclaims, has_left_grace, grace, status, files, state, server, device })
+        Ok(Ganesha {
+            name,
+            target: target.clone(),
+            session,
+            refuses_reclaims,
+            has_left_grace,
+            grace,
+            status,
+            files,
+            state,
+            server,
+            device,
+        })
     }
 }
 
@@ -176,10 +207,18 @@ impl Service for Ganesha {
         Ok(())
     }
 
-    fn reconfigure(&mut self, share: &Share) -> Result<()> {
-        sandbox::write(CONFIGURATION, 0o600, &configuration(share)?)?;
+    fn probe(&self) -> Probe {
+        Probe::Nfs { share: self.name.clone() }
+    }
+
+    fn reconfigure(&mut self, target: &Target) -> Result<Reconfigured> {
+        // A reload applies only some options, and only logs an invalid one.
+        if target.directories != self.target.directories || target.share.options != self.target.share.options {
+            return Ok(Reconfigured::NeedsRestart);
+        }
+        sandbox::write(CONFIGURATION, 0o600, &configuration(&target.share)?)?;
         self.server.signal(Signal::HUP);
-        Ok(())
+        Ok(Reconfigured::Done)
     }
 
     fn stop(mut self: Box<Self>, link: &mut Link) {

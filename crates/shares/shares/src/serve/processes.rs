@@ -3,12 +3,15 @@
 use super::heartbeats::{Heartbeats, MISSES_MAX};
 use agentd::children::kill_with_parent;
 use anyhow::{Context, Result, bail, ensure};
+use nix::sys::socket::{setsockopt, sockopt::IpTransparent};
+use rustix::net::{getsockname, sockopt};
 use rustix::process::{
-    Pid, PidfdFlags, PidfdGetfdFlags, Signal, kill_process, kill_process_group, pidfd_getfd, pidfd_open,
+    Pid, PidfdFlags, PidfdGetfdFlags, Signal, getpgid, kill_process, kill_process_group, pidfd_getfd, pidfd_open,
 };
 use session::cluster::ClusterSpec;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -60,6 +63,28 @@ impl Process {
         Ok(pidfd_getfd(process, number, PidfdGetfdFlags::empty())?)
     }
 
+    /// Lets the connections that a server accepts send packets after its address has been removed.
+    ///
+    /// A node that is cut off from the cluster can still get connections, but cannot record them for the next server. It removes
+    /// the address while it stops the server, and those clients would not learn that their connections have been closed.
+    pub fn keep_sending_without_address(&self, address: SocketAddr) -> Result<()> {
+        let process = pidfd_open(Pid::from_child(&self.child), PidfdFlags::empty())?;
+        let is_socket = |fd: &fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|file| file.is_relative());
+        let sockets = fs::read_dir(format!("/proc/{}/fd", self.id()))?.flatten().filter(is_socket);
+        for number in sockets.filter_map(|fd| fd.file_name().to_str()?.parse().ok()) {
+            let Ok(socket) = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) else { continue };
+            let local = getsockname(&socket).ok().and_then(|local| SocketAddr::try_from(local).ok());
+            if local == Some(address) && sockopt::socket_acceptconn(&socket)? {
+                return Ok(setsockopt(&socket, IpTransparent, &true)?);
+            }
+        }
+        bail!("cannot get the listening socket of {}", self.what)
+    }
+
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Fails if the process has exited, or is a mount that hangs.
     pub fn check(&mut self) -> Result<()> {
         self.ensure_running()?;
@@ -84,9 +109,21 @@ impl Process {
         }
     }
 
+    /// Signals another process, if that is in this one's process group.
+    pub fn signal_member(&self, id: i32, signal: Signal) {
+        let is_member = |pid: &Pid| getpgid(Some(*pid)) == Ok(Pid::from_child(&self.child));
+        if let Some(pid) = Pid::from_raw(id.max(0)).filter(is_member) {
+            let _ = kill_process(pid, signal);
+        }
+    }
+
     /// Sends a signal, and waits for the exit.
     pub fn end(&mut self, signal: Signal) {
         self.signal(signal);
+        self.wait_for_exit();
+    }
+
+    pub fn wait_for_exit(&mut self) {
         let started = Instant::now();
         while self.ensure_running().is_ok() && started.elapsed() < EXIT_TIMEOUT {
             std::thread::sleep(Duration::from_millis(5));

@@ -29,13 +29,24 @@ pub fn enter() -> io::Result<()> {
     hide(ROOT)
 }
 
+/// Replaces the share's files with an empty directory, for another start of its server.
+pub fn clear() -> io::Result<()> {
+    detach(ROOT);
+    hide(ROOT)
+}
+
+/// Removes a mount from its path, also if it is in use.
+pub fn detach(point: &str) {
+    let _ = unmount(point, UnmountFlags::DETACH);
+}
+
 /// Covers a directory with an empty one.
 pub fn hide(directory: &str) -> io::Result<()> {
     Ok(mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=0755")?)
 }
 
 pub fn create_directory(path: &str, mode: u32) -> io::Result<()> {
-    DirBuilder::new().mode(mode).create(path)
+    DirBuilder::new().recursive(true).mode(mode).create(path)
 }
 
 /// Replaces a file in one step.
@@ -46,12 +57,19 @@ pub fn write(path: &str, mode: u32, content: &str) -> io::Result<()> {
     fs::rename(temporary, path)
 }
 
+/// Keeps the file's inode. A reader never finds the file empty.
+pub fn write_in_place(path: &str, content: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    file.write_all(content.as_bytes())?;
+    file.set_len(content.len() as u64)
+}
+
 /// Shows the file `own` in place of one of the host's. It must be repeated, because the kernel removes the mount when the host
 /// replaces its file.
 pub fn substitute(own: &str, hosts: &str) -> io::Result<()> {
     let identity = |path: &str| Path::new(path).metadata().map(|file| (file.dev(), file.ino()));
     if identity(own)? != identity(hosts)? {
-        let _ = unmount(hosts, UnmountFlags::DETACH);
+        detach(hosts);
         mount_bind(own, hosts)?;
     }
     Ok(())

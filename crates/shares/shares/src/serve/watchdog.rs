@@ -1,132 +1,154 @@
-//! Notices a server that runs, but does not answer.
+//! Notices a server that runs, but does not serve its shares or does not answer.
 //!
-//! The request needs no file. A server whose threads all wait for the cluster cannot answer it either, and a restart would not
-//! help that server. Silence therefore counts only while the kernel has no request pending on the share's mounts.
+//! A server that waits for the cluster cannot answer either, and a restart would not help it. Silence therefore counts only while
+//! the kernel has no request pending on the share's mounts.
 
+use super::probe::{Health, Probe};
 use super::sandbox::{self, ROOT};
-use crate::Protocol;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, bail};
 use rustix::mount::{MountFlags, mount};
-use rustix::net::{self, SocketType, sockopt};
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::thread::JoinHandle;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 /// The time between two probes, and the limit of each.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The time until a refusal is tried again, while the server starts.
+const START_INTERVAL: Duration = Duration::from_millis(200);
 /// Probes are counted instead of seconds, so that a pause of the whole host is one miss.
 const MISSES_MAX: u32 = 6;
+const REFUSALS_MAX: u32 = 3;
 /// Where the kernel's list of FUSE connections is mounted.
 const CONNECTIONS: &str = "/run/pstorage-share/connections";
 
-/// The thread ends when the server hangs.
-pub struct Watchdog(Option<JoinHandle<()>>);
+/// What the probes have shown so far.
+#[derive(Default)]
+struct Findings {
+    has_served: bool,
+    has_warned: bool,
+    misses: u32,
+    refusals: u32,
+}
+
+impl Findings {
+    /// `None` stands for a server that waits for the cluster. Fails if the server has to be restarted.
+    fn add(&mut self, health: Option<Health>) -> Result<()> {
+        self.misses = if health == Some(Health::Silent) { self.misses + 1 } else { 0 };
+        match health {
+            Some(Health::Silent) if self.misses >= MISSES_MAX => bail!(
+                "the server has not answered for {} s, although it was not waiting for the cluster",
+                (INTERVAL * MISSES_MAX).as_secs()
+            ),
+            Some(Health::Silent) | None => {}
+            Some(Health::Refusing(reason)) => {
+                self.refusals += 1;
+                if self.refusals >= REFUSALS_MAX {
+                    bail!("{reason}");
+                }
+            }
+            Some(Health::Serving) => {
+                self.has_served = true;
+                self.refusals = 0;
+            }
+            Some(Health::Unknown(reason)) => {
+                self.has_served = true;
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    tracing::warn!("the server answers, but the monitor cannot check its shares: {reason}");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Its thread ends with the first probe after it is dropped.
+pub struct Watchdog {
+    results: Receiver<Option<Health>>,
+    findings: Findings,
+}
 
 impl Watchdog {
     /// The server must be listening.
-    pub fn start(protocol: Protocol, address: SocketAddr) -> Watchdog {
-        let thread = pending_request_files().and_then(|files| {
-            let is_waiting = move || files.iter().any(|file| std::fs::read(file).is_ok_and(|count| count != b"0\n"));
-            let watch = move || wait_for_hang(INTERVAL, || is_silent(protocol, address, INTERVAL), is_waiting);
-            std::thread::Builder::new().name("watchdog".into()).spawn(watch)
-        });
-        Watchdog(thread.inspect_err(|e| tracing::warn!("a server that hangs will not be noticed: {e}")).ok())
+    pub fn start(probe: Probe, address: SocketAddr, is_starting: bool) -> Result<Watchdog> {
+        let warn = |e: &io::Error| tracing::warn!("a server that hangs will not be noticed: {e}");
+        let files = pending_request_files().inspect_err(warn).ok();
+        let is_busy = |file: &String| std::fs::read(file).is_ok_and(|count| count != b"0\n");
+        let is_waiting = move || files.as_ref().is_none_or(|files| files.iter().any(is_busy));
+        let (sender, results) = sync_channel(1);
+        let watch = move || repeat_probe(&probe, address, is_starting, is_waiting, &sender);
+        std::thread::Builder::new().name("watchdog".into()).spawn(watch).context("cannot start the monitor")?;
+        Ok(Watchdog { results, findings: Findings::default() })
     }
 
-    pub fn check(&self) -> Result<()> {
-        ensure!(
-            !self.0.as_ref().is_some_and(JoinHandle::is_finished),
-            "the server has not answered for {} s, although it was not waiting for the cluster",
-            (INTERVAL * MISSES_MAX).as_secs()
-        );
-        Ok(())
+    /// Returns whether the server has served the probe. Fails if the server has to be restarted.
+    pub fn check(&mut self) -> Result<bool> {
+        self.results.try_iter().try_for_each(|health| self.findings.add(health))?;
+        Ok(self.findings.has_served)
+    }
+}
+
+fn repeat_probe(
+    probe: &Probe,
+    address: SocketAddr,
+    mut is_starting: bool,
+    is_waiting: impl Fn() -> bool,
+    results: &SyncSender<Option<Health>>,
+) {
+    let mut skips = 0;
+    loop {
+        let started = Instant::now();
+        // Each probe that waits for the cluster occupies a thread or a process of the server.
+        let health = if skips > 0 && is_waiting() {
+            skips -= 1;
+            None
+        } else {
+            let health = Some(probe.run(address, INTERVAL)).filter(|health| *health != Health::Silent || !is_waiting());
+            skips = if health.is_none() && !is_starting { MISSES_MAX } else { 0 };
+            health
+        };
+        is_starting &= !matches!(health, Some(Health::Serving | Health::Unknown(_)));
+        let is_hurried = is_starting && health != Some(Health::Silent);
+        if results.send(health).is_err() {
+            return;
+        }
+        std::thread::sleep(if is_hurried { START_INTERVAL } else { INTERVAL.saturating_sub(started.elapsed()) });
     }
 }
 
 /// Returns, for each mount of the share, the file with the number of its unanswered requests.
 fn pending_request_files() -> io::Result<Vec<String>> {
-    sandbox::create_directory(CONNECTIONS, 0o700)?;
-    mount("fusectl", CONNECTIONS, "fusectl", MountFlags::NOSUID | MountFlags::NODEV, c"")?;
+    if !Path::new(CONNECTIONS).exists() {
+        sandbox::create_directory(CONNECTIONS, 0o700)?;
+        mount("fusectl", CONNECTIONS, "fusectl", MountFlags::NOSUID | MountFlags::NODEV, c"")?;
+    }
     let own = host::mountinfo::table()?.into_iter().filter(|mount| mount.point.starts_with(ROOT));
     let file = |number: &str| Some(format!("{CONNECTIONS}/{}/waiting", number.strip_prefix("0:")?));
     Ok(own.filter(|mount| mount.kind == "fuse.pstorage").filter_map(|mount| file(&mount.number)).collect())
 }
 
-fn wait_for_hang(interval: Duration, mut is_silent: impl FnMut() -> bool, mut is_waiting: impl FnMut() -> bool) {
-    let mut misses = 0;
-    while misses < MISSES_MAX {
-        let started = Instant::now();
-        misses = if is_silent() && !is_waiting() { misses + 1 } else { 0 };
-        std::thread::sleep(interval.saturating_sub(started.elapsed()));
-    }
-}
-
-fn request(protocol: Protocol) -> Vec<u8> {
-    match protocol {
-        // RFC 5531: a record of 40 bytes, with a call of procedure 0 (NULL) of program 100003, version 4, without credentials.
-        Protocol::Nfs => [0x8000_0028, 1, 0, 2, 100_003, 4, 0, 0, 0, 0, 0].map(u32::to_be_bytes).concat(),
-        // MS-SMB2: the length, a header of 64 bytes with command 0 (NEGOTIATE), and a body of 36 that offers the dialect 2.1.
-        Protocol::Smb => {
-            [&[0, 0, 0, 102][..], b"\xfeSMB", &[64, 0], &[0; 58], &[36, 0, 1, 0, 1, 0], &[0; 30], &[0x10, 2]].concat()
-        }
-    }
-}
-
-fn probe(protocol: Protocol, address: SocketAddr, limit: Duration) -> io::Result<()> {
-    let socket = super::connections::socket(address.ip(), SocketType::STREAM)?;
-    // Samba admits the loopback address whatever the share allows, and would log every refusal of another.
-    let source: IpAddr = if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() };
-    net::bind(&socket, &SocketAddr::new(source, 0))?;
-    // This limits the time to connect too.
-    sockopt::set_socket_timeout(&socket, sockopt::Timeout::Send, Some(limit))?;
-    net::connect(&socket, &address).map_err(|e| match e {
-        rustix::io::Errno::INPROGRESS => ErrorKind::TimedOut.into(),
-        other => io::Error::from(other),
-    })?;
-    let mut stream = TcpStream::from(socket);
-    stream.set_read_timeout(Some(limit))?;
-    stream.write_all(&request(protocol))?;
-    // Closing with a part of the reply unread would reset the connection.
-    stream.read(&mut [0; 1024]).map(drop)
-}
-
-/// A server that closes the connection is alive. Other errors are the host's, such as a lack of ports.
-fn is_silent(protocol: Protocol, address: SocketAddr, limit: Duration) -> bool {
-    probe(protocol, address, limit)
-        .is_err_and(|e| matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::ConnectionRefused))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::TcpListener;
-
-    #[test]
-    fn a_listener_that_accepts_nothing_is_silent() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        assert!(is_silent(Protocol::Nfs, listener.local_addr().unwrap(), Duration::from_millis(20)));
-    }
-
-    #[test]
-    fn a_server_that_answers_is_not_silent() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let server = std::thread::spawn(move || {
-            let (mut stream, mut received) = (listener.accept().unwrap().0, [0; 106]);
-            stream.read_exact(&mut received).unwrap();
-            assert_eq!(usize::from(received[3]), request(Protocol::Smb).len() - 4);
-            stream.write_all(b"reply").unwrap();
-        });
-        assert!(!is_silent(Protocol::Smb, address, Duration::from_secs(120)));
-        server.join().unwrap();
-    }
 
     #[test]
     fn an_answer_or_a_wait_for_the_cluster_starts_the_count_again() {
-        let probes = std::cell::Cell::new(0);
-        let is_silent = || probes.replace(probes.get() + 1) != 5;
-        wait_for_hang(Duration::ZERO, is_silent, || (10..=100).contains(&probes.get()));
-        assert_eq!(probes.get(), 100 + MISSES_MAX);
+        let mut findings = Findings::default();
+        for interruption in [Some(Health::Serving), None, None] {
+            (1..MISSES_MAX).for_each(|_| findings.add(Some(Health::Silent)).unwrap());
+            findings.add(interruption).unwrap();
+        }
+        (1..MISSES_MAX).for_each(|_| findings.add(Some(Health::Silent)).unwrap());
+        assert!(findings.add(Some(Health::Silent)).is_err());
+    }
+
+    #[test]
+    fn a_server_that_refuses_its_share_has_not_served() {
+        let mut findings = Findings::default();
+        let refusal = || Some(Health::Refusing("no export".into()));
+        (1..REFUSALS_MAX).for_each(|_| findings.add(refusal()).unwrap());
+        assert!(!findings.has_served);
+        assert!(findings.add(refusal()).unwrap_err().to_string().contains("no export"));
     }
 }

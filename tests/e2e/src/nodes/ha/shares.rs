@@ -1,5 +1,6 @@
 //! A guest's NFS 4.1 client and `smbclient` write to two shares while their host fails. No acknowledged write may be lost, the
-//! NFS client may see no error, and no other host may get the lock that it holds.
+//! NFS client may see no error, and no other host may get the lock that it holds. Further clients read a snapshot, list the
+//! server's shares, and change a password again and again.
 
 use crate::nodes::{Fixture, TIMEOUT};
 use anyhow::{Context, Result, ensure};
@@ -15,7 +16,7 @@ use testkit::work_dir::WorkDir;
 
 const NFS_ADDRESS: &str = "192.168.0.50";
 const SMB_ADDRESS: &str = "192.168.0.51";
-/// The limit allows for a timeout of `smbclient`, which is 20 s. It is below the NFS client's timeout of 60 s.
+/// The limit is below the NFS client's timeout of 60 s.
 const OUTAGE: Pause = Pause::new(Duration::from_secs(20), Duration::from_secs(50));
 const WRITERS: [&str; 3] = ["an open NFS file", "new NFS files", "SMB"];
 
@@ -39,7 +40,8 @@ const FAULTS: [Fault; 7] = [
 ];
 
 /// One writer appends to a file that it keeps open and locked, and the other creates files. Each logs the time of every write
-/// that it has synced, and ends at the first error.
+/// that it has synced, and ends at the first error. The reader keeps the handle of a directory in a snapshot, and opens it again
+/// each time, which makes the client ask the server.
 const NFS_WRITERS: &str = r#"
     modprobe -a virtio_net nfsv4; ip address add 192.168.0.200/24 dev eth0; ip link set eth0 up
     mkdir /nfs; mount -t nfs4 -o vers=4.1,addr=192.168.0.50,clientaddr=192.168.0.200 192.168.0.50:/data /nfs
@@ -54,12 +56,28 @@ const NFS_WRITERS: &str = r#"
     touch /tmp/errors /tmp/append /tmp/create
     (exec 9>/nfs/journal; flock -x 9; repeat append) >>/tmp/errors 2>&1 &
     repeat create >>/tmp/errors 2>&1 &
+    read_snapshot() { test "$(ls)" = memo && test "$(cat memo)" = old && sleep 1; }
+    (cd /nfs/archive/.snapshots/monday/letters && repeat read_snapshot) >>/tmp/errors 2>&1 &
     until [ -s /tmp/append ] || [ -s /tmp/errors ]; do sleep 0.1; done"#;
 /// The argument is the log of the acknowledged writes. A failed attempt is repeated, as an application has to.
 const SMB_WRITER: &str = r#"n=1; while seq $n $((n + 20000)) >/mnt/next; do
     if smbclient -s /dev/null //192.168.0.51/docs -U writer%secret-1 -c "put /mnt/next smb-$n"; then
         cut -d' ' -f1 /proc/uptime >>"$0"; n=$((n + 1))
     fi; sleep 0.1
+done"#;
+/// Samba starts further processes for these two clients. The argument is again a log of successes.
+const SMB_BROWSER: &str = r#"while sleep 1; do
+    if smbclient -s /dev/null -L //192.168.0.51 -U writer%secret-1 | grep -w docs; then echo listed >>"$0"; fi
+done"#;
+/// A change that has failed may have been stored all the same. The client ends if the previous password works again.
+const PASSWORD_CHANGER: &str = r#"works() { smbclient -s /dev/null //192.168.0.51/docs -U changer%password-$1 -c pwd; }
+n=1; while sleep 1; do
+    if printf 'password-%s\n' $n $((n + 1)) $((n + 1)) | smbpasswd -c /dev/null -s -r 192.168.0.51 -U changer; then
+        n=$((n + 1)); echo changed >>"$0"
+    elif works $((n + 1)); then
+        n=$((n + 1))
+    fi
+    if works $((n - 1)); then echo undone >>"$0"; exit; fi
 done"#;
 /// Asks for the lock both by waiting and by polling, and reports if it gets it.
 const CONTENDER: &str = r#"import fcntl, os, sys, time
@@ -74,7 +92,7 @@ while True:
 
 struct Test {
     guest: Machine,
-    _smb_writer: Process,
+    _smb_clients: Vec<Process>,
     fx: Fixture,
 }
 
@@ -93,9 +111,14 @@ impl Test {
         (1..=3).try_for_each(|host| fx.cluster.mount(&mut fx.hosts, host, "").map(drop))?;
         let (root, program) = (fx.cluster.point().display().to_string(), fx.cluster.exe().display().to_string());
         fx.sh(1, &format!("mkdir -m 777 {root}/data"))?;
+        let letters = format!("{root}/data/archive/letters");
+        fx.sh(1, &format!("mkdir -p {letters}; echo old >{letters}/memo"))?;
+        fx.run(1, "fs snapshot /data/archive@monday")?;
+        fx.sh(1, &format!("rm -r {letters}"))?;
         fx.run(1, &format!("share add nfs /data --address {NFS_ADDRESS} --allow 192.168.0.200"))?;
         fx.run(1, &format!("share add smb /data --address {SMB_ADDRESS} --name docs"))?;
         fx.sh(1, &format!("echo secret-1 | {program} share user add docs writer --uid 1200 -P"))?;
+        fx.sh(1, &format!("echo password-1 | {program} share user add docs changer --uid 1201 -P"))?;
 
         let tap = "ip tuntap add guest0 mode tap && ip link set guest0 master bridge0 up";
         ensure!(
@@ -107,10 +130,13 @@ impl Test {
         let options = Options { qemu_arguments: network.split(' ').map(String::from).collect(), ..Options::default() };
         let mut guest = Machine::start_with(fx.hosts.bridge().network_command(QEMU), &image, &options)?;
         guest.run_ok(NFS_WRITERS, guest::TIMEOUT)?;
-        let mut command = fx.hosts.bridge().command("sh");
-        command.args(["-c", SMB_WRITER]).arg(fx.file("smb.acked"));
-        let _smb_writer = Process::start("smbclient", command, &fx.file("smbclient.log"))?;
-        let mut test = Test { guest, _smb_writer, fx };
+        let mut _smb_clients = Vec::new();
+        for (name, script) in [("smb", SMB_WRITER), ("browser", SMB_BROWSER), ("changer", PASSWORD_CHANGER)] {
+            let mut command = fx.hosts.bridge().command("sh");
+            command.args(["-c", script]).arg(fx.file(&format!("{name}.acked")));
+            _smb_clients.push(Process::start("smbclient", command, &fx.file(&format!("{name}-client.log")))?);
+        }
+        let mut test = Test { guest, _smb_clients, fx };
         (1..=3).try_for_each(|host| test.contend(host))?;
         test.wait_for_writes().map(|_| test)
     }
@@ -149,6 +175,22 @@ impl Test {
         last
     }
 
+    /// Waits until the clients that do not write have made progress.
+    fn wait_for_other_clients(&mut self) -> Result<()> {
+        let mut progress = || {
+            let reads = self.guest.run_ok("cat /tmp/read_snapshot || true", guest::TIMEOUT).unwrap_or_default();
+            [reads, self.fx.acknowledged("browser"), self.fx.acknowledged("changer")].map(|log| log.lines().count())
+        };
+        let before = progress();
+        let waited = wait_until("a read of the snapshot, a list of shares and a new password", TIMEOUT, || {
+            std::thread::sleep(Duration::from_secs(1));
+            progress().into_iter().zip(before).all(|(now, before)| now > before)
+        });
+        ensure!(!self.fx.acknowledged("changer").contains("undone"), "an old password works again");
+        self.writes()?;
+        Ok(waited.map(drop)?)
+    }
+
     fn host_of(&mut self, asked: usize, share: &str) -> Result<usize> {
         let list: Value = self.fx.run(asked, "share list --json")?.parse()?;
         let share = list["shares"].as_array().into_iter().flatten().find(|listed| listed["name"] == share);
@@ -185,6 +227,7 @@ impl Test {
         wait_until("the end of the grace period", TIMEOUT, || {
             self.fx.run(other, "share list").is_ok_and(|list| !list.contains("grace"))
         })?;
+        self.wait_for_other_clients()?;
         let writes = self.wait_for_writes()?;
         for asking in 1..=3 {
             ensure!(!self.fx.log(asking, "contender").contains("got the lock"), "host{asking} has taken the lock");

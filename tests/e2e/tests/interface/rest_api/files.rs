@@ -160,6 +160,15 @@ fn shares_agree_with_the_commands_and_no_log_has_a_password() -> Result<()> {
     refused(&admin, r#"PUT shares/docs/users/editor/password {"password": ["listed-secret"]}"#, 400, "invalid-input");
     refused(&admin, r#"PUT shares/docs/users/none/password {"password": "other-secret"}"#, 404, "not-found");
     call(&admin, r#"PUT shares/docs/users/editor/password {"password": "second-secret"}"#, 204);
+    let changed = call(&admin, r#"PATCH shares/docs/users/editor {"groups": [7], "read_only": true}"#, 200);
+    assert_eq!(changed, c.json("share user set docs editor --gid 1000")?);
+    assert_eq!(json!([changed["groups"], changed["read_only"]]), json!([[7], true]));
+    let changed = call(&admin, r#"PATCH shares/docs/options {"set": ["Veto Files = /*.tmp/"]}"#, 200);
+    assert_eq!(json!([changed["options"], changed["profile"]]), json!([{ "veto files": "/*.tmp/" }, "desktop"]));
+    refused(&admin, r#"PATCH shares/docs/options {"set": ["root preexec=id"]}"#, 422, "invalid-input");
+    refused(&admin, &add(r#""protocol": "smb", "name": "sales", "server": "docs", "port": 446"#), 422, "invalid-input");
+    let attached = call(&admin, &add(r#""protocol": "smb", "name": "sales", "server": "docs""#), 201);
+    assert_eq!(json!([attached["location"], attached["server"]]), json!(["//127.0.0.51/sales", "docs"]));
     assert_eq!(call(&admin, "GET shares/docs/users", 200)["items"], c.json("share user list docs")?["users"]);
     assert_eq!(call(&admin, "GET shares", 200)["items"], c.json("share list")?["shares"]);
 
@@ -168,7 +177,7 @@ fn shares_agree_with_the_commands_and_no_log_has_a_password() -> Result<()> {
     call(&admin, &nfs, 201);
     refused(&admin, &format!("DELETE shares/data?expect={outdated}"), 404, "not-found");
     call(&admin, "DELETE shares/docs/users/editor", 204);
-    assert_eq!(names(&call(&admin, "GET shares", 200)), ["data", "docs"]);
+    assert_eq!(names(&call(&admin, "GET shares", 200)), ["data", "docs", "sales"]);
 
     let mut events = String::new();
     wait_until("the last audit record", TIMEOUT, || {
