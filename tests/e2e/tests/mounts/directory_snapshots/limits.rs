@@ -84,6 +84,8 @@ fn a_rollback_that_lacks_space_leaves_no_file_missing_or_exposed() -> Result<()>
     c.sh(OPEN_DIRECTORIES)?;
     c.sh("! dd if=/dev/urandom of=mount/filler bs=1M count=200 conv=fsync")?;
     c.wait_status("the advice", |status| status["warnings"].to_string().contains("snapshots of /total, /user, /top"))?;
+    // The advice appears at 80 %, and the leader's figures lag behind the writes.
+    c.wait_status("no free space", |status| status["report"]["cs"][0]["free"] == 0)?;
     c.refused("fs rollback /top@one", "is unchanged: the cluster has")?;
     ensure!(describe(&c, "/top")? == changed);
     let access = c.sh(&format!("cd mount/private; {LIST_ACCESS}"))?;
