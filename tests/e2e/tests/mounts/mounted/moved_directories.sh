@@ -1,12 +1,14 @@
 # A directory that another host has moved can be moved on at once, also while this host uses it under its old name.
+# The kernel has one lock for all renames in a mount, and cannot move a dentry while another script holds it. A working
+# directory would then keep its old path, so this script has mounts of its own.
 W=$L/mnt
 mkdir "$W"
-pstorage mount -o metadata=writeback "pstorage://$PSTORAGE_NAME/$0" "$W"
 # mv(1) would try again after an error.
 rename() { perl -e 'rename $ARGV[0], $ARGV[1] or die "rename: $!\n"' "$@"; }
 
 for mode in sync writeback; do
-	if test $mode = sync; then here=$A/$mode; else here=$W/$mode; fi
+	pstorage mount -o metadata=$mode "pstorage://$PSTORAGE_NAME/$0" "$W"
+	here=$W/$mode
 	there=$B/$mode
 	mkdir -p "$here/inbox/job/part" "$here/active" "$here/done"
 	number=$(stat -c %i "$here/inbox/job")
@@ -45,5 +47,5 @@ for mode in sync writeback; do
 	rename "$there/done/part" "$there/inbox/part"
 	rename "$here/active/job" "$here/inbox/part"
 	test "$(ls "$there/inbox/part")" = new
+	umount "$W"
 done
-umount "$W"
