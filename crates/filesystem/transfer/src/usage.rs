@@ -2,19 +2,22 @@
 
 use crate::path;
 use anyhow::{Context, Result};
-use client::{ClientAnswer, ClientOp, Extent};
+use client::{ClientAnswer, ClientError, ClientOp, Extent, SnapshotOp};
 use session::leader::Leader;
 use session::link::Link;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
-use std::time::Duration;
-use types::{ChunkId, InodeId, View};
+use std::time::{Duration, Instant};
+use types::{ChunkId, InodeId, Layout, View};
 use volume_admin::volumes::inventory::{Inventory, has_overlap};
 use wire::LeaseKind;
-use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
+use wire::file_snapshots::SnapshotId;
+use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// Maximum number of files queried concurrently.
 const MAX_IN_FLIGHT: usize = 64;
+/// A query for extents waits for as long as a chunk is offline.
+const EXTENTS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Totals for a file or directory tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,12 +53,19 @@ pub struct Counter<'a> {
     seen: BTreeSet<InodeId>,
     allocated: bool,
     leader: Option<Leader>,
+    /// It measures the remaining files once a query for extents has timed out.
+    inventory: Option<Inventory>,
+    has_estimates: bool,
 }
 
 impl Counter<'_> {
     /// With `allocated`, the chunk servers are queried for every file.
     pub fn new(link: &mut Link, allocated: bool) -> Counter<'_> {
-        Counter { link, seen: BTreeSet::new(), allocated, leader: None }
+        Counter { link, seen: BTreeSet::new(), allocated, leader: None, inventory: None, has_estimates: false }
+    }
+    /// Returns false if the writer or the servers of a file have not answered.
+    pub fn is_exact(&self) -> bool {
+        !self.has_estimates
     }
     /// Passes the path, depth and total of `top` and of each directory below it to `visit`, children first, until `visit`
     /// breaks.
@@ -88,17 +98,14 @@ impl Counter<'_> {
     fn open(&mut self, ino: InodeId, path: Vec<u8>) -> Result<OpenDir> {
         let mut o = OpenDir { path, todo: vec![], sum: Sum { dirs: 1, ..Sum::default() } };
         let mut pages = path::DirReader::of(ino);
-        while let Some(entries) = pages.next(self.link)? {
+        while let Some(mut entries) = pages.next(self.link)? {
+            crate::refresh(self.link, &mut entries)?;
             let mut files = vec![];
             for e in entries {
-                match (e.attr.kind, e.certain) {
-                    (FileKind::Dir, _) => o.todo.push((e.attr.ino, e.name)),
-                    (_, true) => files.push(e.attr),
-                    // A client may be writing the file, so the listed size may be stale.
-                    (_, false) => match self.link.meta(MetaOp::Getattr { ino: e.attr.ino })? {
-                        Ok(o) => files.push(path::attr(o)?.0),
-                        Err(_) => continue, // Removed since it was listed.
-                    },
+                self.has_estimates |= !e.certain;
+                match e.attr.kind {
+                    FileKind::Dir => o.todo.push((e.attr.ino, e.name)),
+                    _ => files.push(e.attr),
                 }
             }
             o.sum.add(self.count_files(files)?);
@@ -144,35 +151,82 @@ impl Counter<'_> {
         let mut requests = VecDeque::new();
         let mut sum = 0;
         loop {
-            while let (true, Some(a)) = (requests.len() < MAX_IN_FLIGHT, files.front()) {
-                let ino = a.ino;
-                let info = ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None };
-                let info = self.link.submit(info);
-                let runs = self.link.submit(ClientOp::Extents { ino, offset: 0, length: a.size });
-                requests.push_back((ino, info, runs));
-                files.pop_front();
+            while requests.len() < MAX_IN_FLIGHT
+                && let Some(Attr { ino, size, .. }) = files.pop_front()
+            {
+                let info = self.link.submit(ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None });
+                let runs = self.inventory.is_none().then(|| self.link.submit(extents_without_lease(ino, 0, size)));
+                requests.push_back((ino, size, info, runs));
             }
-            let Some((ino, info, runs)) = requests.pop_front() else { break };
-            let (info, runs) = (self.link.wait(info)?, self.link.wait(runs)?);
-            self.link.submit(ClientOp::Close { ino });
-            match (info, runs) {
-                (
-                    Ok(ClientAnswer::Meta(MetaOutcome::Info { layout, inline: false, chunks, .. })),
-                    Ok(ClientAnswer::Extents(r)),
-                ) => {
-                    sum += replicated_bytes(layout.chunk_bytes(), &chunks, &r);
+            let Some((ino, size, info, runs)) = requests.pop_front() else { break };
+            match self.link.wait(info)? {
+                Ok(ClientAnswer::Meta(MetaOutcome::Info { layout, inline: false, chunks, .. })) => {
+                    sum += match runs.map_or(Ok(None), |ticket| self.collect_extents(ino, size, ticket))? {
+                        Some(runs) => replicated_bytes(layout.chunk_bytes(), &chunks, &runs),
+                        None => self.measure_on_running_servers(ino, layout)?,
+                    };
                 }
-                (Ok(_), Ok(_)) => {}
-                (Err(client::ClientError::Meta(wire::names::MetaError::NotFound)), _) => {} // Removed since it was listed.
-                (Err(e), _) | (_, Err(e)) => return Err(e).context(format!("failed to query inode {ino}")),
+                // The file is inline, or has been removed since it was listed.
+                Ok(_) | Err(ClientError::Meta(MetaError::NotFound)) => {}
+                Err(e) => return Err(e).context(format!("failed to query inode {ino}")),
             }
+            self.link.submit(ClientOp::Close { ino });
         }
-        while self.link.outstanding() > MAX_IN_FLIGHT {
+        while self.inventory.is_none() && self.link.outstanding() > MAX_IN_FLIGHT {
             self.link.poll(Duration::from_millis(10))?;
         }
         self.link.take_completed();
         Ok(sum)
     }
+    /// Returns all extents of a file, or `None` if its servers do not answer. `ticket` is that of the query for the first ones.
+    fn collect_extents(&mut self, ino: InodeId, size: u64, mut ticket: u64) -> Result<Option<Vec<Extent>>> {
+        let mut all: Vec<Extent> = Vec::new();
+        let (mut offset, mut has_lease) = (0, false);
+        loop {
+            match self.wait_for_extents(ticket)? {
+                None => return Ok(None),
+                Some(Ok(ClientAnswer::Extents(more))) => all.extend(more),
+                Some(Ok(_) | Err(ClientError::Meta(MetaError::NotFound))) => return Ok(Some(all)),
+                Some(Err(e)) if has_lease => return Err(e).context(format!("failed to query inode {ino}")),
+                // The servers of earlier releases answer only the holder of a lease.
+                Some(Err(_)) => {
+                    all.clear();
+                    has_lease = true;
+                    ticket = self.link.submit(ClientOp::Extents { ino, offset: 0, length: size });
+                    continue;
+                }
+            }
+            let end = all.last().map_or(size, |last| last.offset + last.length);
+            if has_lease || end >= size || end == offset {
+                return Ok(Some(all));
+            }
+            offset = end;
+            ticket = self.link.submit(extents_without_lease(ino, offset, size));
+        }
+    }
+    /// After one query has timed out, no other is waited for.
+    fn wait_for_extents(&mut self, ticket: u64) -> Result<Option<Result<ClientAnswer, ClientError>>> {
+        let started = Instant::now();
+        loop {
+            let answer = self.link.take_result(ticket);
+            if answer.is_some() || self.inventory.is_some() || started.elapsed() >= EXTENTS_TIMEOUT {
+                return Ok(answer);
+            }
+            self.link.poll(Duration::from_millis(100))?;
+        }
+    }
+    /// A chunk that no running server has counts as full.
+    fn measure_on_running_servers(&mut self, ino: InodeId, layout: Layout) -> Result<u64> {
+        let inventory = self.inventory.take().map_or_else(|| Inventory::open(&self.link.at), Ok)?;
+        let replica = self.inventory.insert(inventory).replicated(ino, layout.chunk_bytes())?;
+        self.has_estimates |= !replica.is_exact;
+        Ok(replica.bytes * u64::from(layout.norm))
+    }
+}
+
+/// A lease would interrupt the file's writer, and wait for as long as one of its writes is blocked.
+fn extents_without_lease(ino: InodeId, offset: u64, size: u64) -> ClientOp {
+    ClientOp::Snapshot(SnapshotOp::Extents { snapshot: SnapshotId::current(ino), offset, length: size - offset })
 }
 
 /// Returns the bytes used by all replicas: each data extent counts once per member of its chunk.

@@ -70,6 +70,7 @@ fn block_a_write(test: &str) -> Result<(ManualCluster, NbdClient)> {
     c.ok("volume create vm --size 7M --access exclusive")?;
     let mut guest = connect(&mut c, "first", "vm")?;
     fill(&mut guest, 7)?;
+    assert_eq!(c.json("fs du --allocated /.volumes/vm")?[0]["allocated"], 3 * 7 * MIB);
     c.kill("cs2 cs3")?;
     guest.submit(BLOCKED_WRITE, Request::Write { offset: 0, data: &pattern(1, BLOCK), fua: false });
     guest.send()?;
@@ -84,9 +85,16 @@ fn read_beside_the_write(guest: &mut NbdClient, offset: u64) -> Result<()> {
 }
 
 fn run_reports(c: &ManualCluster) -> Result<()> {
-    for command in
-        ["volume list", "volume info vm", "fs ls -l /.volumes", "fs info /.volumes/vm", "attr get -p /.volumes/vm"]
-    {
+    for command in [
+        "volume list",
+        "volume info vm",
+        "fs ls -l /.volumes",
+        "fs info /.volumes/vm",
+        "attr get -p /.volumes/vm",
+        "fs du --allocated /.volumes",
+        "fs du --allocated /.volumes/vm",
+        "space",
+    ] {
         c.ok(command)?;
     }
     Ok(())

@@ -63,6 +63,12 @@ pub fn du(link: &mut Link, a: &Du) -> Result<()> {
             super::while_output_is_open()
         })?;
     }
+    if !counter.is_exact() {
+        eprintln!(
+            "pstorage: warning: the figures are estimates, because the writers or the servers of some files do not answer; see \
+             `pstorage status`"
+        );
+    }
     if a.json {
         println!("{}", compat::json("fs du", all));
     }
