@@ -8,7 +8,7 @@ use session::link::Link;
 use std::net::SocketAddr;
 
 pub use mirror::{Attempt, Health, Point, Progress, Role, Settings, Status};
-pub use mirror_service::peers::Peer;
+pub use mirror_service::peers::{Peer, PeerChange, Rights};
 pub use mirror_service::store::Listing;
 pub use mirror_service::{Change, Outcome};
 
@@ -30,21 +30,21 @@ impl Mirrors<'_> {
         self.with_link(|link| peers::list(link, self.0.observer()))
     }
 
-    /// Adds a peer, and returns the secret token for its [`Self::add_peer`]. The peer may create the volumes that match `scope`. It
+    /// Adds a peer, and returns the secret token for its [`Self::add_peer`]. The peer
     /// reaches this cluster at `own_addresses`, or without any at the hosts of the chunk servers.
-    pub fn invite_peer(&self, name: &str, scope: &[String], own_addresses: &[String]) -> Result<String> {
-        self.with_link(|link| Ok(peers::invite(link, name, scope, own_addresses)?.to_string()))
+    pub fn invite_peer(&self, name: &str, rights: Rights, own_addresses: &[String]) -> Result<String> {
+        self.with_link(|link| Ok(peers::invite(link, name, rights, own_addresses)?.to_string()))
     }
 
     /// Adds the cluster that has issued a token. The other arguments are those of [`Self::invite_peer`].
-    pub fn add_peer(&self, name: &str, token: &str, scope: &[String], own_addresses: &[String]) -> Result<Peer> {
+    pub fn add_peer(&self, name: &str, token: &str, rights: Rights, own_addresses: &[String]) -> Result<Peer> {
         let token = Token::parse(token)?;
-        self.with_link(|link| peers::join(link, name, &token, scope, own_addresses))
+        self.with_link(|link| peers::join(link, name, &token, rights, own_addresses))
     }
 
-    /// Replaces the scope of a peer, or the peer's addresses.
-    pub fn set_peer(&self, name: &str, scope: Option<&[String]>, addresses: Option<&[String]>) -> Result<Peer> {
-        self.with_link(|link| peers::set(link, name, scope, addresses))
+    /// Replaces the scope, the quota or the addresses of a peer.
+    pub fn set_peer(&self, name: &str, change: PeerChange) -> Result<Peer> {
+        self.with_link(|link| peers::set(link, name, change, self.0.observer()))
     }
 
     /// Revokes a peer at once. Its mirrors stay, and continue if a peer with this name is added again.
@@ -104,9 +104,10 @@ impl Mirrors<'_> {
         Ok(self.local().test(name, suffix)?)
     }
 
-    /// Ends a mirror in this cluster only. Its volumes stay, and become writable.
-    pub fn remove(&self, name: &str) -> Result<Outcome> {
-        Ok(self.local().remove(name)?)
+    /// Ends a mirror in this cluster only. Its volumes stay, and become writable. Unless `as_is` is set, a copy first returns to its
+    /// last complete recovery point.
+    pub fn remove(&self, name: &str, as_is: bool) -> Result<Outcome> {
+        Ok(self.local().remove(name, as_is)?)
     }
 
     /// Sends and receives on this host until `should_stop`. The listening socket stays open until the process exits.

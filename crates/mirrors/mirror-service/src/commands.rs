@@ -3,7 +3,7 @@
 use crate::channel::{Channel, Unreachable};
 use crate::members::{self, Index, Tag};
 use crate::outgoing::save_attempt;
-use crate::site::ClusterSite;
+use crate::site::{ClusterSite, RollbackFailed};
 use crate::store::{self, MirrorRecord};
 use crate::{copies, peers, sources};
 use anyhow::{Context, Result};
@@ -123,10 +123,15 @@ fn member_named(link: &mut Link, mirror: &Mirror, name: &str) -> Result<Option<S
     })
 }
 
-fn remove(side: &mut Side<ClusterSite>) -> Result<()> {
-    if !side.release()? {
+fn remove(side: &mut Side<ClusterSite>, as_is: bool) -> Result<()> {
+    let is_consistent = if as_is { side.release_as_is() } else { side.release() };
+    let advise = |error: anyhow::Error| match error.is::<RollbackFailed>() {
+        true => ErrorKind::of(&error).error(format!("{error:#}; to remove the mirror without a rollback, add --as-is")),
+        false => error,
+    };
+    if !is_consistent.map_err(advise)? {
         side.site.local.observer.warn(
-            "the copy could not return to a complete recovery point, so its volumes may be inconsistent; check them, roll them back \
+            "the copy has not returned to a complete recovery point, so its volumes may be inconsistent; check them, roll them back \
              or delete them",
         );
     }
@@ -190,7 +195,7 @@ impl<'a> Local<'a> {
         let channel = self.create(name, volumes, peer, settings).map_err(classify)?;
         self.run(name, "add", Scope::Primary, |side| {
             side.site.channel = Some(channel);
-            side.open().map(drop).or_else(|error| remove(side).and(Err(error)))?;
+            side.open().map(drop).or_else(|error| remove(side, false).and(Err(error)))?;
             side.update(|mirror| mirror.is_paused = false)
         })
     }
@@ -250,7 +255,6 @@ impl<'a> Local<'a> {
             }
             // A tag that the record lacks has no effect, so a failure can leave it.
             side.change_members(&joining, &leaving)?;
-            side.site.report(|mirror| MirrorEvent::Set { mirror });
             make_due(&mut side.site)
         })
     }
@@ -347,8 +351,9 @@ impl<'a> Local<'a> {
         })
     }
 
-    pub fn remove(self, name: &str) -> Result<Outcome> {
-        self.run(name, "remove", Scope::Local, remove)
+    /// For `as_is`, see [`Side::release_as_is`].
+    pub fn remove(self, name: &str, as_is: bool) -> Result<Outcome> {
+        self.run(name, "remove", Scope::Local, |side| remove(side, as_is))
     }
 
     /// Clones the last complete point, and returns it with the names of the clones. Transfers continue meanwhile.

@@ -21,6 +21,12 @@ pub(crate) fn spare_name(wanted: &str) -> Result<String> {
     Ok(format!("{wanted:.STEM_MAX$}.{:08x}", host::random::nonzero_u64()? as u32))
 }
 
+/// Returns the name from which [`spare_name`] may have made this one.
+pub(crate) fn stem_of_spare_name(name: &str) -> Option<&str> {
+    let (stem, id) = name.rsplit_once('.')?;
+    (id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(stem)
+}
+
 /// Returns the space for new copies with this much data, which get the layout of the directory of the volumes.
 pub(crate) fn estimate(link: &mut Link, bytes: u64) -> Result<Option<Estimate>> {
     let layout = volumes::default_layout(link)?;

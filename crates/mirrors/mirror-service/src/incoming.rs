@@ -18,8 +18,8 @@ use types::InodeId;
 use volume_admin::budget::Estimate;
 use volume_admin::volumes;
 
-/// Longer than a receiver that hangs, or whose link was cut, keeps the lock. A peer never fences: the holder may be a promotion.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(45);
+/// A receiver whose link was cut notices that after 20 s, and then records how far it has come.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 enum Start<'a> {
@@ -73,15 +73,21 @@ fn start<'a>(local: Local<'a>, channel: &mut Channel, peer: &Peer) -> Result<Sta
         return Ok(Start::Answered(Frame::Reply(reply)));
     }
     let ino = store::get(&mut link, &name)?;
-    ensure!(
-        store::try_lock(&mut link, ino, LOCK_TIMEOUT)?,
-        "a command or an earlier transfer still has the mirror; try again later"
-    );
+    lock(&mut link, ino)?;
     // The removal of a peer fences only the holders of locks.
-    let scope = peers::confirm(&mut link, peer)?.volumes;
+    let sender = peers::confirm(&mut link, peer)?;
     let mut side = ClusterSite::load(local, link, &name, ino)?;
-    side.site.scope = scope;
+    side.site.sender = Some(sender);
     Ok(Start::Locked(Box::new(side), request))
+}
+
+/// The primary has one sender at a time, so a receiver that still has the lock has lost its sender, and hangs.
+fn lock(link: &mut Link, ino: InodeId) -> Result<()> {
+    if !store::try_lock(link, ino, LOCK_TIMEOUT)? {
+        store::stop_transfer(link, ino)?;
+        ensure!(store::try_lock(link, ino, LOCK_TIMEOUT)?, "a command still has the mirror; try again later");
+    }
+    Ok(())
 }
 
 fn estimate_space(link: &mut Link, bytes: u64) -> Result<Frame> {

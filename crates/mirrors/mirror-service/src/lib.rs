@@ -10,6 +10,7 @@
 //! | `sources` | What the commands on volumes do for a mirror's source. |
 //! | `copies` | Names, checks and releases the copies. |
 //! | `properties` | What a copy takes over besides the content. |
+//! | `quota` | Limits the sizes of a peer's copies. |
 //! | `site` | Runs the steps of the state machine in this cluster. |
 //! | `outgoing` | Sends requests and streams. |
 //! | `incoming` | Serves one connection of a peer. |
@@ -27,6 +28,7 @@ mod members;
 mod outgoing;
 pub mod peers;
 mod properties;
+mod quota;
 mod service;
 mod site;
 mod sources;

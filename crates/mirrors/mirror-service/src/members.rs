@@ -3,7 +3,6 @@
 use anyhow::Result;
 use mirror::{Found, Mirror, Partial, Refusal, Snapshot, Volume, member};
 use session::files;
-use session::leader::Leader;
 use session::link::Link;
 use std::collections::BTreeMap;
 use types::InodeId;
@@ -12,6 +11,7 @@ use volume_admin::snapshots::damage::DamageState;
 use volume_admin::snapshots::native;
 use volume_admin::volumes::rewrite::Rewrite;
 use volume_admin::volumes::{self, VolumeFile, attachment};
+use wire::volume::VolumeSummary;
 use wire::volume::mirrors::{MEMBER_XATTR, snapshot_name};
 
 /// What a volume says about its mirror.
@@ -23,12 +23,19 @@ pub(crate) struct Tag {
 
 impl Tag {
     pub fn of(link: &mut Link, ino: InodeId) -> Result<Option<Tag>> {
-        let decode = |stored: Vec<u8>| {
-            let text = String::from_utf8(stored).ok()?;
-            let (mirror, member) = text.split_once(' ')?;
-            Some(Tag { mirror: u64::from_str_radix(mirror, 16).ok()?, member: member.into() })
-        };
-        Ok(files::xattr(link, ino, MEMBER_XATTR)?.and_then(decode))
+        Ok(files::xattr(link, ino, MEMBER_XATTR)?.and_then(Tag::decode))
+    }
+
+    /// Returns all volumes with their tags.
+    pub fn of_all(link: &mut Link) -> Result<Vec<(VolumeSummary, Option<Tag>)>> {
+        let all = volumes::all_with_xattr(link, MEMBER_XATTR)?.into_iter();
+        Ok(all.map(|(volume, stored)| (volume, stored.and_then(Tag::decode))).collect())
+    }
+
+    fn decode(stored: Vec<u8>) -> Option<Tag> {
+        let text = String::from_utf8(stored).ok()?;
+        let (mirror, member) = text.split_once(' ')?;
+        Some(Tag { mirror: u64::from_str_radix(mirror, 16).ok()?, member: member.into() })
     }
 
     pub fn store(&self, link: &mut Link, ino: InodeId) -> Result<()> {
@@ -64,8 +71,8 @@ impl Index {
     /// Reads the tags of all volumes.
     pub fn search(&mut self, link: &mut Link, mirror: u64) -> Result<&BTreeMap<String, String>> {
         let mut found = BTreeMap::new();
-        for volume in volumes::all_volumes(&mut Leader::of(link)?)? {
-            if let Some(tag) = Tag::of(link, volume.ino)?.filter(|tag| tag.mirror == mirror) {
+        for (volume, tag) in Tag::of_all(link)? {
+            if let Some(tag) = tag.filter(|tag| tag.mirror == mirror) {
                 found.insert(tag.member, String::from_utf8_lossy(&volume.name).into_owned());
             }
         }

@@ -7,7 +7,7 @@ use crate::channel::Channel;
 use crate::{Token, store};
 use anyhow::{Context, Result};
 use input::address::Address;
-use mirror::{Frame, Refusal};
+use mirror::{Frame, Refusal, Status};
 use serde::{Deserialize, Serialize};
 use session::error::{ErrorKind, OrError};
 use session::leader::Leader;
@@ -29,6 +29,8 @@ use wire::volume::mirrors::{MIRROR_LEVEL, MirrorEvent, PEERS_DIRECTORY};
 const PEERS_MAX: usize = 16;
 const ADDRESSES_MAX: usize = 16;
 const PATTERNS_MAX: usize = 64;
+/// Release 0.4 cannot read a peer that has a quota.
+const QUOTA_LEVEL: u16 = 18;
 /// In seconds.
 const TOKEN_LIFETIME: u64 = 86_400;
 /// A key ends with its peer. An expiry would stop the mirrors at a time that no operator has chosen.
@@ -43,10 +45,30 @@ pub struct Peer {
     pub addresses: Vec<String>,
     /// The patterns of the volumes that it may create in this cluster.
     pub volumes: Vec<String>,
+    /// The largest sum of the sizes of its copies in this cluster, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota: Option<u64>,
     /// This cluster's key, as in a key file.
     key: String,
     /// The peer's key, until the peer has fetched it.
     unclaimed: Option<String>,
+}
+
+/// What a new peer may create in this cluster. See the fields of [`Peer`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Rights<'a> {
+    pub volumes: &'a [String],
+    /// 0 means no limit.
+    pub quota: u64,
+}
+
+/// What is `None` stays as it is.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PeerChange<'a> {
+    pub volumes: Option<&'a [String]>,
+    /// 0 removes the limit.
+    pub quota: Option<u64>,
+    pub addresses: Option<&'a [String]>,
 }
 
 impl Record for Peer {
@@ -81,7 +103,8 @@ impl Peer {
         let permanent = |host| anyhow::Ok(issue(host, Role::Server, KEY_LIFETIME)?.key()?.to_text("mirror"));
         let key = permanent("issuer")?;
         let unclaimed = Some(permanent("joiner")?);
-        let peer = Peer { name: name.into(), addresses: Vec::new(), volumes: scope.into(), key, unclaimed };
+        let peer =
+            Peer { name: name.into(), addresses: Vec::new(), volumes: scope.into(), quota: None, key, unclaimed };
         Ok((peer, issue("token", Role::Client, TOKEN_LIFETIME)?))
     }
 
@@ -164,7 +187,7 @@ fn select(link: &mut Link, name: Option<&str>) -> Result<Vec<Peer>> {
     Ok(listing.require_all()?.into_iter().map(|entry| entry.value).collect())
 }
 
-fn not_found(name: &str) -> anyhow::Error {
+pub(crate) fn not_found(name: &str) -> anyhow::Error {
     error_as!(
         NotFound,
         "mirror peer `{name}` does not exist; see `pstorage mirror peer list` and `pstorage mirror peer --help`"
@@ -199,6 +222,15 @@ fn save(link: &mut Link, peer: &Peer) -> Result<()> {
     Ok(())
 }
 
+/// Returns the quota to store.
+fn check_quota(link: &mut Link, quota: u64) -> Result<Option<u64>> {
+    if quota == 0 {
+        return Ok(None);
+    }
+    records::require_level(link, QUOTA_LEVEL, "a quota for a peer")?;
+    Ok(Some(quota))
+}
+
 /// A peer whose token has not been used can be replaced.
 fn check_new(link: &mut Link, name: &str, scope: &[String]) -> Result<()> {
     store::check_name("peer", name)?;
@@ -213,17 +245,19 @@ fn check_new(link: &mut Link, name: &str, scope: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Adds a peer that may create the volumes in `scope`, and returns its token. `addresses` are those of this cluster.
-pub fn invite(link: &mut Link, name: &str, scope: &[String], addresses: &[String]) -> Result<Token> {
-    check_new(link, name, scope)?;
+/// Adds a peer, and returns its token. `addresses` are those of this cluster.
+pub fn invite(link: &mut Link, name: &str, rights: Rights, addresses: &[String]) -> Result<Token> {
+    check_new(link, name, rights.volumes)?;
+    let quota = check_quota(link, rights.quota)?;
     let (addresses, now) = (own_addresses(link, addresses)?, Leader::of(link)?.mirror_summary()?.now);
-    let (peer, token) = Peer::invited(name, scope, &addresses, now)?;
-    save(link, &peer).map(|()| token)
+    let (peer, token) = Peer::invited(name, rights.volumes, &addresses, now)?;
+    save(link, &Peer { quota, ..peer }).map(|()| token)
 }
 
 /// Adds the cluster that has issued a token. The other arguments are those of [`invite`].
-pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addresses: &[String]) -> Result<Peer> {
-    check_new(link, name, scope)?;
+pub fn join(link: &mut Link, name: &str, token: &Token, rights: Rights, addresses: &[String]) -> Result<Peer> {
+    check_new(link, name, rights.volumes)?;
+    let quota = check_quota(link, rights.quota)?;
     check_addresses(&token.addresses)?;
     let (addresses, key) = (own_addresses(link, addresses)?, token.key()?);
     let known = list(link, &Unattended)?;
@@ -232,8 +266,14 @@ pub fn join(link: &mut Link, name: &str, token: &Token, scope: &[String], addres
     let Frame::Joined { key } = channel.call(link, &Frame::Join { addresses })? else {
         return Err(Refusal::Unexpected.into());
     };
-    let peer =
-        Peer { name: name.into(), addresses: token.addresses.clone(), volumes: scope.into(), key, unclaimed: None };
+    let peer = Peer {
+        name: name.into(),
+        addresses: token.addresses.clone(),
+        volumes: rights.volumes.into(),
+        quota,
+        key,
+        unclaimed: None,
+    };
     peer.key()?;
     save(link, &peer).map(|()| peer)
 }
@@ -266,15 +306,36 @@ pub(crate) fn redeem(link: &mut Link, known: &Peer, addresses: Vec<String>) -> R
     save(link, &peer).map(|()| key)
 }
 
-/// Replaces the scope of a peer, or its addresses. Existing mirrors are not checked against the new scope.
-pub fn set(link: &mut Link, name: &str, scope: Option<&[String]>, addresses: Option<&[String]>) -> Result<Peer> {
-    scope.map_or(Ok(()), check_patterns)?;
-    addresses.map_or(Ok(()), check_addresses)?;
+/// The existing mirrors continue, because a promoted mirror must be able to come back whatever the scope is. The observer gets a
+/// warning about the copies outside a new scope.
+pub fn set(link: &mut Link, name: &str, change: PeerChange, observer: &dyn Observer) -> Result<Peer> {
+    change.volumes.map_or(Ok(()), check_patterns)?;
+    change.addresses.map_or(Ok(()), check_addresses)?;
     lock(link, name)?;
     let mut peer = get(link, Some(name))?;
-    peer.volumes = scope.map_or(peer.volumes, Vec::from);
-    peer.addresses = addresses.map_or(peer.addresses, Vec::from);
-    save(link, &peer).map(|()| peer)
+    peer.volumes = change.volumes.map_or(peer.volumes, Vec::from);
+    peer.addresses = change.addresses.map_or(peer.addresses, Vec::from);
+    if let Some(quota) = change.quota {
+        peer.quota = check_quota(link, quota)?;
+    }
+    save(link, &peer)?;
+    if change.volumes.is_some() {
+        warn_of_copies_out_of_scope(link, &peer, observer)?;
+    }
+    Ok(peer)
+}
+
+fn warn_of_copies_out_of_scope(link: &mut Link, peer: &Peer, observer: &dyn Observer) -> Result<()> {
+    for Status { name, mirror, .. } in store::Listing::read(&mut Leader::of(link)?)?.mirrors {
+        let is_outside = |member: &String| !mirror::is_in_scope(&peer.volumes, mirror.name_of(member));
+        if mirror.peer == peer.name && mirror.role == mirror::Role::Copy && mirror.all_members().any(is_outside) {
+            observer.warn(&format!(
+                "the peer continues to update mirror `{name}`, which has volumes outside the new scope; to end that, run `pstorage \
+                 mirror remove {name}`"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Revokes a peer, and stops its transfers. Returns its mirrors, which stay.
@@ -379,6 +440,8 @@ mod tests {
         let json = r#"{"addresses":["192.168.0.2:2513"],"volumes":["*"],"key":"k","unclaimed":null}"#;
         records::assert_stored_form::<Peer>("/.mirror-peers/west", "system.pstorage.mirror-peer", json);
         assert_eq!(Peer::decode("west", json.as_bytes()).unwrap().name, "west");
+        let json = r#"{"addresses":[],"volumes":["*"],"quota":1024,"key":"k","unclaimed":null}"#;
+        records::assert_stored_form::<Peer>("/.mirror-peers/west", "system.pstorage.mirror-peer", json);
     }
 
     #[test]

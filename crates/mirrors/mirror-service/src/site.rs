@@ -2,9 +2,10 @@
 
 use crate::channel::{Channel, POLL_INTERVAL, keep_session};
 use crate::members::{self, Index, Tag};
+use crate::peers::Peer;
 use crate::properties::Properties;
 use crate::store::{self, AttemptRecord, MirrorRecord};
-use crate::{Local, copies};
+use crate::{Local, copies, quota};
 use anyhow::{Context, Result, ensure};
 use mirror::{
     Attempt, Found, Frame, Mirror, Point, Refusal, Reply, Request, Role, Side, Site, Snapshot, Status, Transfer,
@@ -34,6 +35,11 @@ const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// A joining volume advances even if the others take the whole interval.
 const JOINING_TIME_MIN: Duration = Duration::from_secs(10);
 
+/// The context of an error in the rollback of the volume with this name.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot roll back volume `{0}`")]
+pub(crate) struct RollbackFailed(String);
+
 pub(crate) struct ClusterSite<'a> {
     pub local: Local<'a>,
     pub name: String,
@@ -48,8 +54,8 @@ pub(crate) struct ClusterSite<'a> {
     /// The name of the snapshots from [`Site::preserve`].
     pub preserved: Option<String>,
     pub index: Index,
-    /// The patterns of the volumes that the peer may create.
-    pub scope: Vec<String>,
+    /// The peer whose request this session serves.
+    pub sender: Option<Peer>,
     /// What the copies could not take over from the streams of this connection.
     pub defects: Vec<String>,
     /// The names of the sources of those streams, by member.
@@ -79,7 +85,7 @@ impl<'a> ClusterSite<'a> {
             channel: None,
             preserved: None,
             index: Index::default(),
-            scope: Vec::new(),
+            sender: None,
             defects: Vec::new(),
             announced_names: BTreeMap::new(),
             trim_deadline: Instant::now(),
@@ -166,6 +172,7 @@ impl<'a> ClusterSite<'a> {
     fn apply_stream(&mut self, mut link: Link, channel: &mut Channel, transfer: &Transfer) -> Result<()> {
         let Local { engines, observer, .. } = self.local;
         let name = self.stored.name_of(&transfer.volume).to_owned();
+        let sender = self.sender.clone().ok_or(Refusal::Unexpected)?;
         // The sender may take long to find the changes.
         ensure!(channel.receive(|| keep_session(&mut link))? == Frame::Data, Refusal::Unexpected);
         let announced = channel.announced.take();
@@ -176,9 +183,13 @@ impl<'a> ClusterSite<'a> {
             if self.stored.joining.contains(&transfer.volume) {
                 copies::check_room(&mut link, &name, announced.unwrap_or(0))?;
             }
-            self.create_copy(&mut link, transfer, &header)?;
+            quota::charge(&mut link, &sender, &name, header.size, |link| self.create_copy(link, transfer, &header))?;
         }
-        let file = self.index.lock(&mut link, &self.stored, std::slice::from_ref(&transfer.volume))?.remove(0);
+        let mut file = self.index.lock(&mut link, &self.stored, std::slice::from_ref(&transfer.volume))?.remove(0);
+        if header.size > file.size {
+            let growth = header.size - file.size;
+            quota::charge(&mut link, &sender, &name, growth, |link| mirrored::grow(link, &mut file, header.size))?;
+        }
         if let Some(properties) = properties {
             self.adopt(&mut link, transfer, &file, properties)?;
         }
@@ -225,7 +236,7 @@ impl Site for ClusterSite<'_> {
         }
         MirrorRecord::write(self.link()?, ino, mirror)?;
         let old = std::mem::replace(&mut self.stored, mirror.clone());
-        if mirror.volumes != old.volumes {
+        if mirror.volumes != old.volumes || mirror.joining != old.joining {
             self.report(|mirror| MirrorEvent::Set { mirror });
         }
         if mirror.is_primary() && mirror.generation != old.generation {
@@ -300,10 +311,7 @@ impl Site for ClusterSite<'_> {
             Some(uuid) => mirrored::revert(engines, link, file.clone(), uuid, observer),
             None => mirrored::abandon_content(engines, link, &file),
         };
-        mirrored::unlock(
-            self.link.insert(link.with_context(|| format!("cannot roll back volume `{}`", file.name))?),
-            file.ino,
-        )
+        mirrored::unlock(self.link.insert(link.with_context(|| RollbackFailed(file.name.clone()))?), file.ino)
     }
 
     fn receive(&mut self, transfer: &Transfer) -> Result<()> {
@@ -332,7 +340,7 @@ impl Site for ClusterSite<'_> {
     }
 
     fn is_in_scope(&self, name: &str) -> bool {
-        self.scope.iter().any(|pattern| wire::access::matches(pattern, name))
+        self.sender.as_ref().is_some_and(|peer| mirror::is_in_scope(&peer.volumes, name))
     }
 
     fn member_in_slot(&mut self, member: &str) -> Result<Option<String>> {

@@ -28,6 +28,7 @@ mod site;
 mod status;
 
 pub use message::{Frame, Offer, Reply, Request, Transfer};
+pub use receiver::is_in_scope;
 pub use record::{Mirror, Point, Role, Settings};
 pub use refusal::Refusal;
 pub use site::{Found, Partial, Rules, Side, Site, Snapshot, Volume};

@@ -5,12 +5,17 @@ use crate::{
     member,
 };
 
+/// Whether a peer with these patterns may create a volume with this name.
+pub fn is_in_scope(scope: &[String], name: &str) -> bool {
+    scope.iter().any(|pattern| wire::access::matches(pattern, name))
+}
+
 impl Offer {
     /// Returns the record for a new copy. `scope` has the patterns of the volumes that the peer may create.
     pub fn new_copy(&self, peer: &str, scope: &[String], restore: u64, now: u64) -> Result<Mirror, Refusal> {
         let mirror = Mirror::new(self.id, peer, self.volumes.clone(), self.settings, restore, now)?;
         let mut names = self.volumes.iter().map(|name| member::first_name(name));
-        match names.find(|name| !scope.iter().any(|pattern| wire::access::matches(pattern, name))) {
+        match names.find(|name| !is_in_scope(scope, name)) {
             Some(name) => Err(Refusal::OutOfScope(name.into())),
             None => Ok(Mirror { role: Role::Copy, generation: Some(self.generation), ..mirror }),
         }

@@ -112,11 +112,19 @@ impl<S: Site> Side<S> {
     /// Makes the volumes ordinary ones, before the record is deleted. Returns false if a copy could not return to a complete
     /// point. All volumes then keep their snapshots, and those that lack the point keep their content.
     pub fn release(&mut self) -> Result<bool, S::Error> {
+        self.release_at(self.mirror.recovery_point())
+    }
+
+    /// Like [`Self::release`], but rolls nothing back. It thus works in a cluster that cannot write the volumes.
+    pub fn release_as_is(&mut self) -> Result<bool, S::Error> {
+        self.release_at(None)
+    }
+
+    fn release_at(&mut self, point: Option<Point>) -> Result<bool, S::Error> {
         self.rename_copies()?;
         self.dismiss_joining()?;
         let members = self.members()?;
-        let point =
-            self.mirror.recovery_point().filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
+        let point = point.filter(|_| !self.mirror.is_primary() && !self.may_have_own_writes(&members));
         if let Some(point) = point {
             let intact = Vec::from_iter(members.iter().filter(|(_, volume)| volume.at(point).is_some()).cloned());
             self.revert_all(&intact, point)?;

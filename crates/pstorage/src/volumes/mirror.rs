@@ -205,7 +205,14 @@ To move the guests back afterwards, run `mirror switch` in the other cluster. --
 
 Run it in the primary cluster first, and then in the other one."
     )]
-    Remove(Confirmed),
+    Remove {
+        #[command(flatten)]
+        confirmed: Confirmed,
+        /// Do not return a copy to its last complete recovery point, for example because the cluster is full. Its volumes keep their
+        /// snapshots, and may be incomplete.
+        #[arg(long)]
+        as_is: bool,
+    },
     /// Send and receive the cluster's mirrors on this host.
     #[command(after_help = "Example:
   pstorage -c east mirror service
@@ -368,11 +375,11 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
                 },
             )?
         }
-        Command::Remove(Confirmed { selection, yes }) => {
+        Command::Remove { confirmed: Confirmed { selection, yes }, as_is } => {
             let names = selection.resolve(mirrors, |_| true)?;
             let confirmed = destructive::mirrors::removal(&names).confirm(&cluster, *yes)?;
             let remove = |name: &str| {
-                let outcome = mirrors.remove(name)?;
+                let outcome = mirrors.remove(name, *as_is)?;
                 destructive::mirrors::removal(&[name.into()]).record(&cluster);
                 Ok(outcome)
             };

@@ -1,6 +1,7 @@
 //! Creates, changes and deletes volumes. Each step is a file operation; see `docs/internals/formats/volumes.md`.
 
 pub mod attachment;
+mod attribute_scan;
 pub mod backups;
 pub mod deleted;
 pub mod encryption;
@@ -13,6 +14,7 @@ pub mod rewrite;
 pub mod serial_number;
 pub(crate) mod space;
 
+pub use attribute_scan::all_with_xattr;
 pub(crate) use marks::set_byte_lock;
 pub use marks::{change_marks, claim_direct_access, marks};
 pub use session::files::{ClusterFile as VolumeFile, by_inode, create_directory, create_unnamed, directory, lookup};

@@ -34,6 +34,7 @@ mod libvirt_hook;
 mod management;
 mod migration;
 mod mirror_changes;
+mod mirror_limits;
 mod mirror_link;
 mod mirrors;
 mod multipath;

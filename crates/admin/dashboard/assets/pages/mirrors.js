@@ -73,7 +73,16 @@ function buttons({ name, role, state, peer, volumes, joining, paused, interval, 
   };
   const remove = step("Remove", "remove", {
     loses: `The copy gets no further changes, and a new mirror would send everything again. The volumes here stay${role === "copy" && (!complete || state === "conflict") ? ", but may be incomplete or inconsistent" : ", and are writable"}.`,
-    request: () => ["DELETE", route],
+    fields: [
+      role === "copy" && {
+        name: "asIs",
+        label: "Keep the present content",
+        type: "checkbox",
+        hint: "For use if the volumes cannot return to the last complete copy, as in a full cluster. They may then be incomplete.",
+      },
+    ],
+    request: ({ asIs }) => ["DELETE", asIs ? `${route}?as_is=true` : route],
+    command: ({ asIs }) => ["mirror remove", name, option("--as-is", asIs)],
     done: `Removed mirror ${name}.`,
   });
   const switchOver = step("Switch over", "switch", {

@@ -168,12 +168,20 @@ pub fn change(call: Call, (Path(at), Body(new)): (Path<InMirror>, Body<MirrorCha
     Ok(Json(describe(&call.cluster.mirrors().set(&at.mirror, change)?.status)))
 }
 
-pub fn removal(Path(at): &Path<InMirror>) -> Destruction {
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorRemoval {
+    /// Does not return a copy to its last complete recovery point. Its volumes may then be incomplete.
+    #[serde(default)]
+    as_is: bool,
+}
+
+pub fn removal((Path(at), _): &(Path<InMirror>, Query<MirrorRemoval>)) -> Destruction {
     destructive::mirrors::removal(std::slice::from_ref(&at.mirror.0))
 }
 
-pub fn delete(call: Call, Path(at): Path<InMirror>) -> Result<(), Error> {
-    Ok(call.cluster.mirrors().remove(&at.mirror).map(drop)?)
+pub fn delete(call: Call, (Path(at), Query(how)): (Path<InMirror>, Query<MirrorRemoval>)) -> Result<(), Error> {
+    Ok(call.cluster.mirrors().remove(&at.mirror, how.as_is).map(drop)?)
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -208,12 +216,8 @@ fn start(
         cluster.mirrors().list()?.get(&at.mirror)?;
         monitor.enable_cancellation()?;
         let Outcome { status, preserved, .. } = work(cluster.mirrors(), &at.mirror)?;
-        Ok(status
-            .mirror
-            .volumes
-            .iter()
-            .filter_map(|volume| Some(format!("{volume}@{}", preserved.as_ref()?)))
-            .collect())
+        let volumes = status.mirror.names_of(&status.mirror.volumes);
+        Ok(volumes.iter().filter_map(|volume| Some(format!("{volume}@{}", preserved.as_ref()?))).collect())
     })
 }
 

@@ -97,6 +97,16 @@ fn a_removal_rolls_back_the_volumes_whose_point_is_intact() -> Result<(), Failed
 }
 
 #[test]
+fn a_removal_without_a_rollback_keeps_the_content_and_the_points() -> Result<(), Failed> {
+    let world = mirrored()?;
+    send_without_commit(&world, 1)?;
+    assert!(!lock(&world, WEST)?.release_as_is()?);
+    let disk = &world.borrow().clusters[WEST].disks["a"];
+    assert_eq!((disk.blocks[0], disk.snapshots.len(), disk.is_read_only), (1, 2, false));
+    Ok(())
+}
+
+#[test]
 fn a_failback_with_a_deleted_source_can_be_undone() -> Result<(), Failed> {
     let world = mirrored()?;
     world.borrow_mut().clusters[EAST].disks.remove("b");

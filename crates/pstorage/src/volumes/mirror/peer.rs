@@ -3,11 +3,12 @@
 use super::Output;
 use anyhow::{Context, Result};
 use manage::Cluster;
-use manage::mirrors::Peer;
+use manage::mirrors::{Peer, PeerChange, Rights};
 use operations::{destructive, printed};
 use serde_json::{Value, json};
 use std::io::{IsTerminal, Read};
 use terminal::table::{Cell, Table};
+use terminal::units;
 
 const TOKEN_MAX: u64 = 64 << 10;
 
@@ -30,9 +31,23 @@ struct NewPeer {
     /// The volumes that the peer may create here, in which * stands for any text.
     #[arg(long, value_name = "PATTERN", value_delimiter = ',')]
     volumes: Vec<String>,
+    /// The largest sum of the sizes of the peer's copies here, such as 2T. By default, there is no limit.
+    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
+    quota: Option<u64>,
     /// The addresses at which the peer reaches this cluster. Defaults to those of the storage hosts.
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     advertise: Vec<String>,
+}
+
+impl NewPeer {
+    fn rights(&self) -> Rights<'_> {
+        Rights { volumes: &self.volumes, quota: self.quota.unwrap_or(0) }
+    }
+}
+
+/// A number without a unit would be a few bytes, which no copy fits into.
+fn parse_quota(text: &str) -> Result<u64, String> {
+    manage::volumes::missing_unit(text).map_or_else(|| input::size::bytes(text), Err)
 }
 
 #[derive(clap::Subcommand)]
@@ -57,13 +72,16 @@ Without --volumes, the peer can add no mirrors of its own here. A switch and a f
     /// List the peers.
     #[command(visible_alias = "ls", after_help = "Example:\n  pstorage -c east mirror peer list")]
     List,
-    /// Replace the scope or the addresses of a peer.
+    /// Replace the scope, the quota or the addresses of a peer.
     #[command(after_help = "Example:\n  pstorage -c east mirror peer set west --address 10.1.0.1,10.1.0.2")]
     Set {
         name: String,
         /// The volumes that the peer may create here for new mirrors. Existing mirrors continue.
-        #[arg(long, value_name = "PATTERN", value_delimiter = ',', num_args = 0..=1, required_unless_present = "address")]
+        #[arg(long, value_name = "PATTERN", value_delimiter = ',', num_args = 0..=1, required_unless_present_any = ["address", "quota"])]
         volumes: Option<Vec<String>>,
+        /// The largest sum of the sizes of the peer's copies here, or 0 for no limit. It stops only new and growing copies.
+        #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
+        quota: Option<u64>,
         /// The addresses of the peer's hosts.
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         address: Option<Vec<String>>,
@@ -92,12 +110,12 @@ fn read_token() -> Result<String> {
 pub(super) fn run(cluster: &Cluster, a: &PeerArgs, output: Output) -> Result<()> {
     let mirrors = cluster.mirrors();
     match &a.command {
-        Command::Token(NewPeer { name, volumes, advertise }) => {
-            let token = mirrors.invite_peer(name, volumes, advertise)?;
+        Command::Token(new @ NewPeer { name, advertise, .. }) => {
+            let token = mirrors.invite_peer(name, new.rights(), advertise)?;
             output.line(json!({ "name": name, "token": token }), &token);
         }
-        Command::Add { peer: NewPeer { name, volumes, advertise }, token } => {
-            let peer = mirrors.add_peer(name, &token.clone().map_or_else(read_token, Ok)?, volumes, advertise)?;
+        Command::Add { peer: new @ NewPeer { name, advertise, .. }, token } => {
+            let peer = mirrors.add_peer(name, &token.clone().map_or_else(read_token, Ok)?, new.rights(), advertise)?;
             output.line(printed::mirrors::peer(&peer), &format!("Added peer `{name}`."));
         }
         Command::List => {
@@ -105,18 +123,22 @@ pub(super) fn run(cluster: &Cluster, a: &PeerArgs, output: Output) -> Result<()>
             let list = |all: &[String]| Cell::text(if all.is_empty() { "-".into() } else { all.join(",") });
             let row = |peer: &Peer| {
                 let state = if peer.is_paired() { "paired" } else { "invited" };
-                vec![Cell::text(&peer.name), Cell::text(state), list(&peer.volumes), list(&peer.addresses)]
+                let quota = Cell::text(peer.quota.map_or("-".into(), units::bytes));
+                vec![Cell::text(&peer.name), Cell::text(state), list(&peer.volumes), list(&peer.addresses), quota]
             };
-            let table =
-                Table { columns: &["PEER", "STATE", "MAY CREATE", "ADDRESSES"], rows: all.iter().map(row).collect() };
+            let table = Table {
+                columns: &["PEER", "STATE", "MAY CREATE", "ADDRESSES", "QUOTA"],
+                rows: all.iter().map(row).collect(),
+            };
             output.table(
                 json!({ "peers": Value::from_iter(all.iter().map(printed::mirrors::peer)) }),
                 &table,
                 "The cluster has no mirror peers.",
             );
         }
-        Command::Set { name, volumes, address } => {
-            let peer = mirrors.set_peer(name, volumes.as_deref(), address.as_deref())?;
+        Command::Set { name, volumes, quota, address } => {
+            let change = PeerChange { volumes: volumes.as_deref(), quota: *quota, addresses: address.as_deref() };
+            let peer = mirrors.set_peer(name, change)?;
             output.line(printed::mirrors::peer(&peer), &format!("Changed peer `{name}`."));
         }
         Command::Remove { name, yes } => {

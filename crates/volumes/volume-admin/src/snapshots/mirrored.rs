@@ -190,6 +190,12 @@ fn resize(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
     if file.size == size { Ok(()) } else { volumes::set_size(link, file, size) }
 }
 
+/// Gives a copy the size of the stream that it is about to receive. A rollback undoes that.
+pub fn grow(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
+    attachment::allow_maintenance(link, file.ino)?;
+    resize(link, file, size.max(file.size))
+}
+
 fn key_of(header: &Header) -> Result<Option<encryption::Header>> {
     let key = header.encryption.as_ref().map(|text| encryption::Header::decode(text.as_bytes())).transpose()?;
     Ok(key.map(encryption::Header::into_received))

@@ -16,12 +16,13 @@ use wire::volume::{DIRECTORY, VolumeEvent};
 
 /// Returns the identity that the users of a volume see.
 pub fn identity(link: &mut Link, ino: InodeId) -> Result<[u8; 16]> {
-    let inherited = match link.meta(MetaOp::Getxattr { ino, name: IDENTITY_XATTR.into() })? {
-        Ok(MetaOutcome::Body(value)) => volume::decode_identity(&value),
-        Ok(_) | Err(MetaError::NoAttr | MetaError::NotFound) => None,
-        Err(e) => return Err(e.into()),
-    };
-    Ok(inherited.unwrap_or(volume::device_id(link.cluster, ino)))
+    let stored = session::files::xattr(link, ino, IDENTITY_XATTR)?;
+    Ok(identity_from(link.cluster, ino, stored.as_deref()))
+}
+
+/// Like [`identity`], from the value of the file's attribute.
+pub(super) fn identity_from(cluster: types::ClusterId, ino: InodeId, stored: Option<&[u8]>) -> [u8; 16] {
+    stored.and_then(volume::decode_identity).unwrap_or(volume::device_id(cluster, ino))
 }
 
 /// Locks a volume from [`volumes::get_for_change`] against gateways, and returns an empty file with its identity and

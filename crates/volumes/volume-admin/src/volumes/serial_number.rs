@@ -1,9 +1,8 @@
 //! Passes on the identity from which a volume's serial number derives. No two volumes of a cluster have the same.
 
-use super::replacement::identity;
+use super::replacement::{identity, identity_from};
 use anyhow::Result;
 use session::files;
-use session::leader::Leader;
 use session::link::Link;
 use session::observer::Observer;
 use types::InodeId;
@@ -12,9 +11,9 @@ use volume::IDENTITY_XATTR;
 /// Returns the name of another volume with this identity. A mirror's copy shares it with the copy that it is about to replace.
 fn other_holder(link: &mut Link, ino: InodeId, wanted: [u8; 16]) -> Result<Option<String>> {
     let mirror = super::marks(link, ino)?.mirror;
-    for other in super::all_volumes(&mut Leader::of(link)?)? {
+    for (other, stored) in super::all_with_xattr(link, IDENTITY_XATTR)? {
         if other.ino != ino
-            && identity(link, other.ino)? == wanted
+            && identity_from(link.cluster, other.ino, stored.as_deref()) == wanted
             && (mirror.is_none() || super::marks(link, other.ino)?.mirror != mirror)
         {
             return Ok(Some(String::from_utf8_lossy(&other.name).into()));
