@@ -20,6 +20,8 @@ const TITLES = [
   [/^POST directory\/snapshots\/(.+)\/rollback$/, "Rollback of a directory to $1"],
   [/^PATCH directory\/layout$/, "Change of a directory's layout"],
   [/^POST backup-targets\/(.+)\/backups\/(.{1,8}).*\/restore$/, "Restore of backup $2"],
+  [/^POST backup-targets\/(.+)\/restore$/, "Restore from $1"],
+  [/^POST backup-targets\/(.+)\/restore-definitions$/, "Restore of definitions from $1"],
   [/^POST backup-targets\/(.+)\/backups$/, "Backup to $1"],
   [/^POST backup-targets\/(.+)\/verify$/, "Verification of $1"],
   [/^POST backup-targets\/(.+)\/prune$/, "Pruning of $1"],

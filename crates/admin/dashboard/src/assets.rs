@@ -28,6 +28,7 @@ const ALL: &[(&str, &str)] = embed![
     "pages/backup-list.js",
     "pages/backup-schedules.js",
     "pages/backups.js",
+    "pages/cluster-restores.js",
     "pages/connect.js",
     "pages/deleted.js",
     "pages/directory-actions.js",

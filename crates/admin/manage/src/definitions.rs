@@ -1,47 +1,18 @@
 //! Creates the definitions of a lost cluster again, from a backup of its metadata. Nothing that exists is changed, and whatever
 //! serves clients or makes backups is stopped.
 
+mod kind;
+mod manual;
 mod saved;
 mod services;
 mod settings;
 
 use crate::{Cluster, Result};
 use session::ensure_as;
+use std::collections::BTreeSet;
 
+pub use kind::{Kind, ManualKind};
 pub use saved::SavedMetadata;
-
-/// The kinds of definition, in the order in which they are restored.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
-    BackupSchedule,
-    /// A quota, a snapshot schedule, a snapshot limit, a Kubernetes claim, or the backup schedule that a volume names.
-    Setting,
-    IscsiTarget,
-    Share,
-    HaResource,
-}
-
-impl Kind {
-    pub fn name(self) -> &'static str {
-        match self {
-            Kind::BackupSchedule => "backup-schedule",
-            Kind::Setting => "setting",
-            Kind::IscsiTarget => "iscsi-target",
-            Kind::Share => "share",
-            Kind::HaResource => "ha-resource",
-        }
-    }
-
-    /// Returns how to start a restored definition, unless it is in effect at once.
-    pub fn start_command(self) -> Option<&'static str> {
-        match self {
-            Kind::BackupSchedule => Some("pstorage backup schedule resume NAME"),
-            Kind::Setting => None,
-            Kind::IscsiTarget => Some("pstorage iscsi start -t NAME"),
-            Kind::Share | Kind::HaResource => Some("pstorage ha start NAME"),
-        }
-    }
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
@@ -52,6 +23,21 @@ pub enum State {
     /// Its volume or directory does not exist in this cluster.
     Skipped,
     Failed(String),
+    /// The cluster lacks it, and its kind is never restored.
+    Manual,
+}
+
+impl State {
+    pub fn name(&self) -> &'static str {
+        match self {
+            State::Restored => "restored",
+            State::Planned => "planned",
+            State::Exists => "exists",
+            State::Skipped => "skipped",
+            State::Failed(_) => "failed",
+            State::Manual => "manual",
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +45,38 @@ pub struct RestoredDefinition {
     pub kind: Kind,
     pub name: String,
     pub state: State,
+}
+
+/// Returns why definitions are not restored, and what to do about them.
+pub fn warnings(all: &[RestoredDefinition]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut commands = BTreeSet::new();
+    for RestoredDefinition { kind, name, state } in all {
+        if let State::Failed(cause) = state {
+            warnings.push(format!("{} `{name}` is not restored: {cause}", kind.name()));
+        } else if let Kind::Manual(kind) = kind {
+            commands.insert(format!("`{}`", kind.command()));
+        }
+    }
+    if all.iter().any(|own| own.state == State::Skipped) {
+        warnings.push(
+            "the `skipped` ones belong to volumes or directories that this cluster lacks; restore or rename those, and repeat the command"
+                .into(),
+        );
+    }
+    if !commands.is_empty() {
+        let commands = Vec::from_iter(commands).join(", ");
+        warnings.push(format!("the `manual` ones are never restored; if you still need them, see {commands}"));
+    }
+    warnings
+}
+
+/// Returns a sentence for each kind that was restored and has yet to be started.
+pub fn next_steps(all: &[RestoredDefinition]) -> Vec<String> {
+    let kinds = BTreeSet::from_iter(all.iter().filter(|own| own.state == State::Restored).map(|own| own.kind));
+    let step =
+        |kind: Kind| Some(format!("Each {} stays stopped until you run `{}`.", kind.name(), kind.start_command()?));
+    kinds.into_iter().filter_map(step).collect()
 }
 
 /// Fails if a definition has failed.
@@ -71,7 +89,7 @@ pub fn check_complete(all: &[RestoredDefinition]) -> Result<()> {
 /// One run. A definition that fails stops no other.
 struct Restorer<'a> {
     cluster: &'a Cluster,
-    saved: &'a dyn SavedMetadata,
+    saved: &'a SavedMetadata,
     is_dry_run: bool,
     results: Vec<RestoredDefinition>,
 }
@@ -94,7 +112,7 @@ impl Restorer<'_> {
 
 impl Cluster {
     /// The volumes and directories must have been restored. Repeating the call adds what is still missing.
-    pub fn restore_definitions(&self, saved: &dyn SavedMetadata, is_dry_run: bool) -> Result<Vec<RestoredDefinition>> {
+    pub fn restore_definitions(&self, saved: &SavedMetadata, is_dry_run: bool) -> Result<Vec<RestoredDefinition>> {
         self.require_server_key()?;
         let mut restorer = Restorer { cluster: self, saved, is_dry_run, results: Vec::new() };
         restorer.restore_backup_schedules()?;
@@ -102,6 +120,7 @@ impl Cluster {
         restorer.restore_targets();
         restorer.restore_shares();
         restorer.restore_ha();
+        restorer.list_manual()?;
         Ok(restorer.results)
     }
 }

@@ -35,6 +35,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod layout;
 mod layout_space;
+pub mod metadata_file;
 pub mod mirrors;
 pub mod nodes;
 pub mod notifications;

@@ -1,4 +1,4 @@
-//! Backup files. A backup has the format of a Raft snapshot file, so a server's own snapshot can serve as one.
+//! Backups of the metadata. A backup has the format of a Raft snapshot file, so a server's own snapshot can serve as one.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use consensus::{Identity, LogError, SNAPSHOT_DATA_OFFSET, SnapshotInfo};

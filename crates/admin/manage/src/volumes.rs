@@ -111,6 +111,15 @@ pub struct VolumeDetails {
     pub is_mirror_copy: bool,
     /// See [`Settings::backup_schedule`].
     pub backup_schedule: Option<String>,
+    /// `None` if they cannot be read.
+    pub serial_numbers: Option<SerialNumbers>,
+}
+
+/// The serial numbers under which guests see a volume. Both derive from its identity.
+#[derive(Clone, Debug)]
+pub struct SerialNumbers {
+    pub iscsi: String,
+    pub vhost_user: String,
 }
 
 #[derive(Clone, Debug)]
@@ -217,12 +226,14 @@ impl Volumes<'_> {
         let mut inventory = Inventory::open(&self.0.at)?;
         let found = inventory.volumes()?.into_iter().find(|volume| volume.name == name.as_bytes());
         let mut info = measure(&mut inventory, Vec::from_iter(found))?.pop().ok_or_else(|| volumes::not_found(name))?;
+        let mut identity = None;
         let state = self.0.with_link(|link| {
             let marks = volumes::marks(link, info.summary.ino)?;
             let base = ENGINES.base(link, info.summary.ino)?.map_or(Ok(None), |base| base.describe(link))?;
             let damage = DamageState::of(ENGINES, link, info.summary.ino)?.explain(name);
             info.claim = claims::read(link, info.summary.ino)?;
             let schedule = volumes::backups::schedule(link, info.summary.ino)?;
+            identity = Some(volumes::replacement::identity(link, info.summary.ino)?);
             Ok((base, rewrite::explain_marks(name, &marks), damage, schedule, marks.mirror.is_some()))
         });
         // A fenced node gets no session, but may still look at volumes.
@@ -242,6 +253,8 @@ impl Volumes<'_> {
             incomplete,
             damage,
             backup_schedule,
+            serial_numbers: identity
+                .map(|id| SerialNumbers { iscsi: scsi::serial_number(id), vhost_user: vhost_user::serial_number(id) }),
         })
     }
 

@@ -7,6 +7,7 @@ pub mod backup_maintenance;
 pub mod backup_schedules;
 pub mod backup_targets;
 pub mod backups;
+pub mod cluster_restores;
 pub mod cluster_settings;
 pub mod deleted_volumes;
 pub mod directories;

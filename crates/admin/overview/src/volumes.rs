@@ -236,6 +236,8 @@ pub fn details_json(details: &VolumeDetails) -> Value {
     json["replicas_for_clones"] = json!(details.replicas_for_clones);
     json["mirror_copy"] = json!(details.is_mirror_copy);
     json["backup_schedule"] = json!(details.backup_schedule);
+    json["iscsi_serial"] = json!(details.serial_numbers.as_ref().map(|both| &both.iscsi));
+    json["vhost_user_serial"] = json!(details.serial_numbers.as_ref().map(|both| &both.vhost_user));
     json["locality"] = json!(details.locality.map(|l| json!({"local_chunks": l.local_chunks, "chunks": l.chunks})));
     json
 }

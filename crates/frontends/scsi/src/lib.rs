@@ -29,7 +29,7 @@ mod unit;
 
 pub use change::Incident;
 pub use command::{Attribute, Buffer, Command, Lun, NexusId, Notice, Port, Residual, Response, Status, TaskId};
-pub use commands::identity::default_t10_dev_id;
+pub use commands::identity::{default_t10_dev_id, serial_number};
 pub use persistent::{Persistent, Registration, Reservation, ReservationType};
 pub use record::{Gateway, LOCKSPACE_PREFIX, Nexus, RECORD_MAX, RECORD_RESOURCE, Record, RecordError, Reset};
 pub use requests::Submission;

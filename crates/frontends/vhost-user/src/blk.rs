@@ -101,10 +101,10 @@ pub(crate) fn config_space(info: &Info, is_writeback: bool) -> [u8; CONFIG_SIZE]
 }
 
 /// The device's id, folded into the 20 characters of a serial number.
-fn serial_number(info: &Info) -> Vec<u8> {
-    let (start, end) = info.id.split_at(10);
+pub fn serial_number(id: [u8; 16]) -> String {
+    let (start, end) = id.split_at(10);
     let folded = start.iter().zip(end.iter().chain(&[0; 4])).map(|(a, b)| a ^ b);
-    HEXLOWER.encode(&folded.collect::<Vec<u8>>()).into_bytes()
+    HEXLOWER.encode(&folded.collect::<Vec<u8>>())
 }
 
 /// Why a request failed.
@@ -213,7 +213,7 @@ pub(crate) fn decode(
         VIRTIO_BLK_T_IN | VIRTIO_BLK_T_OUT => return Err(Failure::Invalid("a data buffer has the wrong direction")),
         VIRTIO_BLK_T_FLUSH => Request::Flush,
         VIRTIO_BLK_T_GET_ID => {
-            let mut serial = serial_number(info);
+            let mut serial = serial_number(info.id).into_bytes();
             serial.truncate(output_length.min(VIRTIO_BLK_ID_BYTES.into()) as usize);
             return Ok(Action::Answer(serial));
         }

@@ -21,6 +21,7 @@ mod ring;
 mod server;
 mod session;
 
+pub use blk::serial_number;
 pub use handover::MarkCall;
 pub use server::VhostUserServer;
 

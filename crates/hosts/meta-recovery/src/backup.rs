@@ -1,9 +1,9 @@
 //! Writes a backup of a running cluster, and verifies backups.
 
-use crate::backup_file::{self, Writer};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use consensus::SnapshotInfo;
 use daemon::repo::read_token;
+use manage::metadata_file::{self, Writer};
 use session::cluster::{ClusterSpec, peer_address};
 use session::leader::{self, POLL_INTERVAL};
 use session::monitor::{Connection, Monitor};
@@ -134,7 +134,7 @@ fn fetch(
 
 /// Checks that a backup can be restored.
 pub fn verify(file: &Path, observer: &dyn Observer) -> Result<Verified> {
-    let state = backup_file::read(file, observer)?.state;
+    let state = metadata_file::read(file, observer)?.state;
     state.check().map_err(|e| anyhow!("the backup is inconsistent: {e}; use another backup"))?;
     let cluster = state.cluster().context("the backup contains no cluster; use another backup")?;
     let counts = state.counts();

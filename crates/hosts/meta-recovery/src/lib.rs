@@ -10,14 +10,12 @@
 #![forbid(unsafe_code)]
 
 mod backup;
-mod backup_file;
 mod backup_schedules;
 pub mod clones;
 pub mod files;
 pub mod power_loss;
 mod rebuild;
 mod restore;
-pub mod saved;
 
 pub use backup::{Backup, Verified, backup, verify};
 pub use rebuild::{Rebuilt, rebuild};

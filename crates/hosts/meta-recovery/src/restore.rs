@@ -1,6 +1,6 @@
 //! Starts a new one-member cluster from a surviving server or from a backup.
 
-use crate::{backup_file, backup_schedules};
+use crate::backup_schedules;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use consensus::Identity;
 use daemon::former_members;
@@ -8,6 +8,7 @@ use daemon::repo::{self, MdsRepo, REPO_VERSION};
 use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
 use host_setup::mds::LOG_SEGMENT;
+use manage::metadata_file;
 use meta_state::{RestoreRequest, State};
 use rustix::fs::{CWD, RenameFlags};
 use session::cluster::{ClusterSpec, MDS_PORT, client_address, parse_address};
@@ -92,7 +93,7 @@ pub fn restore(
     address: Option<&str>,
     observer: &dyn Observer,
 ) -> Result<Restored> {
-    let backup_file::Contents { origin, info, state } = backup_file::read(file, observer)?;
+    let metadata_file::Contents { origin, info, state } = metadata_file::read(file, observer)?;
     if let Some(cluster) = state.cluster() {
         host_setup::disk::prepare_repository(&cluster.name, dir, observer)?;
     }
@@ -184,10 +185,10 @@ fn refuse_if_running(name: &str, source: &Source) -> Result<()> {
 
 /// Writes the log of the new history into the empty directory `store`.
 fn format(store: &Path, source: Source, desc: &MdsRepo, observer: &dyn Observer) -> Result<()> {
-    let Source { mut state, origin, term, highest_term } = source;
+    let Source { state, origin, term, highest_term } = source;
     let time = session::link::wall_base().saturating_add_unsigned(host::clock::now().0);
     let term = Term(term);
-    backup_schedules::hold(&mut state, observer);
+    let mut state = backup_schedules::hold(state, observer);
     state.begin_restore(&RestoreRequest { mds: origin.owner, addr: &desc.peers[0].1, term, time });
     let config = consensus::Config {
         cluster: origin.cluster,

@@ -43,8 +43,14 @@ fn a_volume_is_backed_up_and_restored() -> Result<()> {
     b.refused("Change: daily", &[("patterns", "web")], "ends its backups of")?;
     b.destroy("Remove: daily", "no further backups", "daily", "Removed")?;
     b.click("Browse and restore: nas")?;
+    b.act("Restore several", &[("names", "db"), ("suffix", "again")], "Restore from nas is complete")?;
+    c.sh("pstorage volume export db-again - | cmp - data")?;
     b.destroy(&format!("Delete: backup {id}"), "The backup of db", &id, "Deleted")?;
     check(&c, "backup list", r#"all(.backups[]; .schedule == "daily")"#)?;
+    c.sh("pstorage volume schedule db --every 365d --keep 3; pstorage backup create --metadata
+        pstorage volume rename db living; pstorage volume rename db-again db")?;
+    b.act("Restore definitions", &[], "Restore of definitions from nas is complete")?;
+    check(&c, "volume snapshots db", ".schedules[0].keep == 3")?;
     b.go("backups")?;
     b.act("Prune: nas", &[], "It has freed")?;
     b.act("Verify: nas", &[("all", "")], "can be restored")?;
@@ -87,6 +93,9 @@ fn two_clusters_are_paired_and_fail_over() -> Result<()> {
     let token = w.copyable("Token")?;
     w.click("Close")?;
     e.act("Add peer", &[("name", "west"), ("token", &token)], "Paired")?;
+    w.go("mirrors")?;
+    w.act("Set quota: peer east", &[("quota", "1G")], "Changed")?;
+    check(&west, "mirror peer list", ".peers[0].quota == 1073741824")?;
     e.act("Add mirror", &[("name", "m"), ("volumes", "db"), ("rate", "20M")], "Added")?;
     e.act("Change: mirror m", &[("interval", "1h"), ("rate", " ")], "Changed")?;
     e.act("Pause: mirror m", &[], "Paused")?;

@@ -69,3 +69,25 @@ fn each_kind_comes_back_stopped_and_nothing_is_overwritten() -> Result<()> {
     assert_eq!(new.json("attr get -p /team")?["quota-bytes"], 2u64 << 30);
     Ok(())
 }
+
+#[test]
+fn what_is_never_restored_is_listed_until_it_exists() -> Result<()> {
+    let old = backups::start("definitions-manual-old", 1, "1:1")?;
+    let define = "pstorage config set cs.scrub.days=7; pstorage mirror peer token west --volumes 'v*'
+        pstorage web token create ci; echo correct-horse-battery | pstorage web user add ann --role viewer
+        pstorage notify add chat --webhook http://127.0.0.1:1/";
+    old.sh(define)?;
+    old.sh(
+        "pstorage fs mkdir /.private; pstorage attr set -p /.private quota-bytes=1G; pstorage backup create --metadata",
+    )?;
+    let new = successor("definitions-manual-new", &old)?;
+    new.ok("fs mkdir /.private")?;
+    let restore =
+        "pstorage backup restore --definitions --json | jq -r '.definitions[] | [.kind, .name, .state] | join(\" \")'";
+    let expected = "setting /.private: quota restored\ncluster-setting cs.scrub.days=7 manual\nmirror-peer west manual\n\
+        notification-channels * manual\nweb-users * manual\nweb-tokens * manual\n";
+    assert_eq!(new.sh(restore)?, expected);
+    new.sh(define)?;
+    assert_eq!(new.sh(restore)?, "setting /.private: quota exists\n");
+    Ok(())
+}

@@ -16,6 +16,8 @@ fn serial_number(c: &mut ManualCluster, volume: &str) -> Result<String> {
     let inquiry = format!("iscsi-inq -e 1 -c 128 iscsi://{portal}/iqn.2014-06.com.pstorage:t/0");
     wait_until("the LUN", TIMEOUT, || c.sh(&inquiry).is_ok())?;
     let serial = c.sh(&inquiry)?;
+    let shown = c.sh(&format!("pstorage volume info {volume} --json | jq -je .iscsi_serial"))?;
+    ensure!(serial.contains(&shown), "`volume info` shows {shown}, but the initiator reads {serial}");
     c.stop("iscsi")?;
     c.sh("pstorage iscsi lun-delete -t t -l 0; pstorage iscsi delete -t t")?;
     ensure!(serial.contains("Serial Number"), "{serial}");

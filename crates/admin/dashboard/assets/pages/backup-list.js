@@ -8,6 +8,7 @@ import { UNKNOWN, dateTime, matches, namesOf, some } from "../format.js";
 import { button, card, filter, note, relative, table } from "../ui.js";
 import { every } from "../values.js";
 import { scheduleAction, targetField } from "./backup-schedules.js";
+import { restoreButtons } from "./cluster-restores.js";
 import { describe, inGroups, instants } from "./volume-actions.js";
 
 /** A listing reads from the target, which may charge for each request. */
@@ -134,5 +135,9 @@ export const backupTargetPage = {
   needsLeader: true,
   needsLogin: true,
   draw: (_, target) =>
-    card("Backups", [filter("Find a volume or backup", view, "backup"), button("Refresh", null, reload)], backupTable(target)),
+    card(
+      "Backups",
+      [filter("Find a volume or backup", view, "backup"), button("Refresh", null, reload), restoreButtons(target)],
+      backupTable(target),
+    ),
 };

@@ -39,6 +39,7 @@ function details(volume) {
     ["Last backup", lastBackup(volume)],
     ["Backup schedule", volume.backup_schedule],
     ["Mirror", volume.mirror && [h("a", { href: "#/mirrors" }, volume.mirror), volume.mirror_copy && note("a read-only copy")]],
+    ["Serial number", volume.iscsi_serial && [`${volume.iscsi_serial} over iSCSI`, note(`${volume.vhost_user_serial} over vhost-user`)]],
     ["Kubernetes claim", volume.claim],
     ["Created", relative(volume.created)],
   ]);

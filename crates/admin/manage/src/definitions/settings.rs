@@ -158,10 +158,7 @@ impl Restorer<'_> {
             let name = format!("/{}", String::from_utf8_lossy(&path.join(&b'/')));
             self.restore_settings_of(&name, &path, ino, FileKind::Dir)?;
             for entry in self.saved.entries(ino).into_iter().filter(|entry| entry.attr.kind == FileKind::Dir) {
-                // The cluster keeps its own records in such directories.
-                if ino != ROOT || !entry.name.starts_with(b".") || entry.name == DIRECTORY.as_bytes() {
-                    pending.push(([&path[..], &[entry.name]].concat(), entry.attr.ino));
-                }
+                pending.push(([&path[..], &[entry.name]].concat(), entry.attr.ino));
             }
         }
         Ok(())

@@ -1,11 +1,9 @@
 //! Lists, creates, restores and deletes the backups in a target.
 
-use super::background;
 use super::backup_maintenance::{PruneResult, VerifyResult};
-use super::backup_targets::{InBackupTarget, start, with_open, with_target};
+use super::backup_targets::{InBackupTarget, start, with_target};
 use super::settings::with_settings;
 use super::volumes::with_key;
-use crate::caller::Needs;
 use crate::input::{Body, Path, Query, Retry};
 use crate::output::{Accepted, Remote};
 use crate::paging::{Limit, Page, Paging};
@@ -13,13 +11,12 @@ use crate::values::{
     BackupId, BackupTargetName, ClusterPath, Cursor, EncryptionKey, Int, Rate, SourceId, Time, VolumeName,
 };
 use crate::{Call, Destruction, Error, destructive};
+use manage::ErrorKind;
 use manage::backups::{
     self, Defaults, Filter, METADATA, cluster_id_of, cluster_of, is_damaged, schedule_of, source_id,
 };
-use manage::{ErrorKind, Observer};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::sync::{Mutex, PoisonError};
 
 const VOLUMES_MAX: usize = 64;
 
@@ -306,52 +303,5 @@ pub fn restore_path(
         let destination = how.destination.as_ref().unwrap_or(&how.path);
         let damage = cluster.backups().restore_path(&backup, destination)?.describe_damage(destination);
         damage.map_or(Ok(()), |damage| Err(Error::of(ErrorKind::Other, damage)))
-    })
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Restorations {
-    /// The names of volumes and the paths of directories, in which `*` stands for any text.
-    #[schemars(length(min = 1))]
-    names: Vec<String>,
-    /// The patterns of those to leave out.
-    #[serde(default)]
-    exclude: Vec<String>,
-    /// Also restores what was backed up together with them.
-    #[serde(default)]
-    group: bool,
-    /// Uses only the backups with this `cluster_id`, or its start.
-    cluster_id: Option<SourceId>,
-    /// Uses only this backup.
-    backup: Option<BackupId>,
-    /// Restores each as `NAME-SUFFIX`.
-    suffix: Option<VolumeName>,
-}
-
-pub fn restore_several(
-    call: Call,
-    (Path(at), Body(how), retry): (Path<InBackupTarget>, Body<Restorations>, Retry),
-) -> Result<Accepted, Error> {
-    if how.names.is_empty() {
-        return Err(Error::malformed("`names` must not be empty"));
-    }
-    let monitor = call.monitor.clone();
-    let backup = how.backup.map(|id| id.0);
-    let wanted = backups::Wanted { patterns: how.names, excluded: how.exclude, with_groups: how.group, backup };
-    background::start(call, (Needs::NoScope, None), retry, move |cluster| {
-        with_open(cluster, &at.target, |mut target| {
-            target.set_filter(Filter { cluster: how.cluster_id.map(|id| id.0), ..Filter::default() });
-            target.set_restore_options(backups::RestoreOptions { is_one_of_several: true, ..Default::default() });
-            let settings = manage::volumes::Settings::default();
-            let plan = cluster.backups().plan_restore(&target, &wanted, how.suffix.as_deref(), &settings)?;
-            plan.warnings.iter().for_each(|warning| monitor.warn(warning));
-            plan.space.as_ref().map(|need| need.announce(&*monitor));
-            let restored = Mutex::new(Vec::new());
-            cluster.backups().restore_several(&target, &plan, (&settings, backups::JOBS_DEFAULT), &|entry, _| {
-                restored.lock().unwrap_or_else(PoisonError::into_inner).push(entry.destination.clone())
-            })?;
-            Ok(restored.into_inner().unwrap_or_else(PoisonError::into_inner))
-        })
     })
 }

@@ -82,6 +82,10 @@ pub struct VolumeDetails {
     backup_schedule: Option<String>,
     /// It is the read-only copy of a mirror.
     mirror_copy: bool,
+    /// The serial number of its iSCSI LUNs.
+    iscsi_serial: Option<String>,
+    /// The serial number that a guest sees over vhost-user.
+    vhost_user_serial: Option<String>,
     /// The Kubernetes claim for which the CSI driver has created it.
     claim: Option<VolumeClaim>,
     /// Null while it has no writer.
@@ -156,6 +160,8 @@ impl VolumeDetails {
             damaged: found.damage.is_some(),
             backup_schedule: found.backup_schedule,
             mirror_copy: found.is_mirror_copy,
+            iscsi_serial: found.serial_numbers.as_ref().map(|both| both.iscsi.clone()),
+            vhost_user_serial: found.serial_numbers.map(|both| both.vhost_user),
             locality: found.locality.map(|Locality { local_chunks, chunks }| VolumeLocality { local_chunks, chunks }),
             warnings,
         }

@@ -3,7 +3,7 @@
 use super::{ADMINISTRATOR, UNSCOPED};
 use crate::Operation;
 use crate::effect::{acts, destroys, may_destroy, reads};
-use crate::resources::{backup_maintenance, backup_schedules, backup_targets, backups};
+use crate::resources::{backup_maintenance, backup_schedules, backup_targets, backups, cluster_restores};
 
 pub fn add(all: &mut Vec<Operation>) {
     operations! { all, "backups":
@@ -39,10 +39,15 @@ pub fn add(all: &mut Vec<Operation>) {
         "POST /backup-targets/{target}/backups/{backup}/restore-path", restore_backup_path, UNSCOPED, backups::restore_path,
             ["backup restore"], acts("Restore `{path}` from backup {backup}"),
             "Restore a directory of a backup, or anything below one, to a new path. That path appears only once it is complete.";
-        "POST /backup-targets/{target}/restore", restore_backups, UNSCOPED, backups::restore_several,
+        "POST /backup-targets/{target}/restore", restore_backups, UNSCOPED, cluster_restores::restore_several,
             ["backup restore"], acts("Restore volumes and directories from backup target `{target}`"),
             "Restore several volumes and directories from their newest backups. A group comes from one instant. What exists is \
             left alone, so repeating it continues. The `results` name what it has restored.";
+        "POST /backup-targets/{target}/restore-definitions", restore_definitions, ADMINISTRATOR,
+            cluster_restores::restore_definitions,
+            ["backup restore"], acts("Restore definitions from backup target `{target}`"),
+            "Create the missing schedules, quotas, iSCSI targets, shares and HA resources from the newest backup of the \
+            metadata. Services and backup schedules stay stopped. The `results` have the state of each definition.";
         "POST /backup-targets/{target}/verify", verify_backups, UNSCOPED, backup_maintenance::verify,
             ["backup verify"], acts("Verify backup target `{target}`"),
             "Check that all backups in a target can be restored. If it finds damage, the operation fails, and its \

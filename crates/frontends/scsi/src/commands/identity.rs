@@ -10,7 +10,8 @@ const BINARY: u8 = 1;
 const ASCII: u8 = 2;
 const UTF8: u8 = 3;
 
-pub(super) fn serial_number(id: [u8; 16]) -> String {
+/// The unit serial number of the device with this id.
+pub fn serial_number(id: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(id))
 }
 

@@ -119,6 +119,7 @@ fn print_details(details: VolumeDetails, json: &Value) {
         replicas_for_clones,
         is_mirror_copy,
         backup_schedule,
+        serial_numbers,
     } = details;
     let text = |key: &str| json[key].as_str().unwrap_or("?").to_owned();
     let lines = [
@@ -147,6 +148,10 @@ fn print_details(details: VolumeDetails, json: &Value) {
         )
     };
     let optional = [
+        (
+            "serial number",
+            serial_numbers.map(|both| format!("{} over iSCSI, {} over vhost-user", both.iscsi, both.vhost_user)),
+        ),
         ("claim", claim.as_ref().map(|claim| escape::text(&claim.to_string()).to_string())),
         ("Kubernetes PV", claim.as_ref().map(|claim| escape::text(&claim.persistent_volume).to_string())),
         ("owner", owner.as_ref().map(|owner| format!("{}, {until}", since(owner)))),

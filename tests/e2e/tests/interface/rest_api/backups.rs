@@ -109,7 +109,18 @@ fn a_directory_is_backed_up_and_restored() -> Result<()> {
     let schedule = r#"PUT backup-schedules/s {"target": "nas", "interval": 86400, "patterns": ["/t*"]}"#;
     assert_eq!(call(&admin, schedule, 201)["directories"], json!(["/tree"]));
     complete(&admin, r#"POST backup-targets/nas/restore {"names": ["/t*"], "suffix": "again"}"#);
-    c.verify("/tree-again/file", b"text\n")
+    c.verify("/tree-again/file", b"text\n")?;
+
+    c.sh("pstorage attr set -p /tree quota-bytes=1G; pstorage backup create --metadata; pstorage fs rm -r /tree")?;
+    refused(&admin, "POST backup-targets/nas/restore {}", 422, "invalid-input");
+    let too_many = format!("POST backup-targets/nas/restore {}", json!({ "names": vec!["a"; 1025] }));
+    call(&admin, &too_many, 400);
+    complete(&admin, r#"POST backup-targets/nas/restore {"all": true}"#);
+    let id = complete(&admin, "POST backup-targets/nas/restore-definitions {}");
+    let results = call(&admin, &format!("GET operations/{id}"), 200)["results"].take();
+    assert_eq!(results, json!(["exists: backup-schedule s", "restored: setting /tree: quota"]));
+    assert_eq!(c.json("attr get -p /tree")?["quota-bytes"], 1 << 30);
+    Ok(())
 }
 
 #[test]
@@ -160,6 +171,7 @@ fn a_schedule_backs_up_the_volumes_that_name_it() -> Result<()> {
         "GET backup-targets/nas/backups?volume=db",
         r#"POST backup-targets/nas/backups {"volumes": ["db"]}"#,
         r#"POST backup-targets/nas/backups/01234567/restore {"volume": "db", "name": "x"}"#,
+        "POST backup-targets/nas/restore-definitions {}",
         "POST backup-targets/nas/prune",
         "GET backup-schedules/s",
         &schedule,

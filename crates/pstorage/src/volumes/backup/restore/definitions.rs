@@ -4,9 +4,8 @@ use super::super::time_of;
 use anyhow::Result;
 use manage::Observer;
 use manage::backups::{Target, short_id};
-use manage::definitions::{RestoredDefinition, SavedMetadata, State};
+use manage::definitions::{RestoredDefinition, SavedMetadata, State, next_steps, warnings};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::path::Path;
 use terminal::escape;
 use terminal::table::{Cell, Table};
@@ -16,30 +15,19 @@ pub(super) fn open(
     file: Option<&Path>,
     target: impl FnOnce() -> Result<Target>,
     observer: &dyn Observer,
-) -> Result<impl SavedMetadata> {
-    let read = |path: &Path| meta_recovery::saved::open(path, observer);
+) -> Result<SavedMetadata> {
     if let Some(path) = file {
-        return read(path);
+        return Ok(SavedMetadata::open(path, observer)?);
     }
-    let (backup, saved) = target()?.read_metadata(read)?;
+    let (backup, saved) = SavedMetadata::download(&target()?, observer)?;
     observer.status(&format!("The definitions are those of backup {} of {}.", short_id(backup.id), time_of(&backup)));
     Ok(saved)
-}
-
-fn state_name(state: &State) -> &'static str {
-    match state {
-        State::Restored => "restored",
-        State::Planned => "planned",
-        State::Exists => "exists",
-        State::Skipped => "skipped",
-        State::Failed(_) => "failed",
-    }
 }
 
 pub(super) fn to_json(all: &[RestoredDefinition]) -> Value {
     let describe = |RestoredDefinition { kind, name, state }: &RestoredDefinition| {
         let error = if let State::Failed(cause) = state { Some(cause) } else { None };
-        json!({ "kind": kind.name(), "name": name, "state": state_name(state), "error": error })
+        json!({ "kind": kind.name(), "name": name, "state": state.name(), "error": error })
     };
     all.iter().map(describe).collect()
 }
@@ -49,19 +37,9 @@ pub(super) fn print(all: &[RestoredDefinition], observer: &dyn Observer) {
         return println!("The metadata has no definitions to restore.");
     }
     let row = |own: &RestoredDefinition| {
-        vec![Cell::text(own.kind.name()), Cell::text(&own.name), Cell::text(state_name(&own.state))]
+        vec![Cell::text(own.kind.name()), Cell::text(&own.name), Cell::text(own.state.name())]
     };
     Table { columns: &["DEFINITION", "NAME", "STATE"], rows: all.iter().map(row).collect() }.print();
-    for RestoredDefinition { kind, name, state } in all {
-        if let State::Failed(cause) = state {
-            observer.warn(&escape::text(&format!("{} `{name}` is not restored: {cause}", kind.name())));
-        }
-    }
-    if all.iter().any(|own| own.state == State::Skipped) {
-        observer.warn("the `skipped` ones belong to volumes or directories that this cluster lacks; restore or rename those, and repeat the command");
-    }
-    for kind in BTreeSet::from_iter(all.iter().filter(|own| own.state == State::Restored).map(|own| own.kind)) {
-        kind.start_command()
-            .inspect(|command| println!("Each {} stays stopped until you run `{command}`.", kind.name()));
-    }
+    warnings(all).iter().for_each(|warning| observer.warn(&escape::text(warning)));
+    next_steps(all).iter().for_each(|step| println!("{step}"));
 }
