@@ -52,7 +52,8 @@ fn install(c: &mut ManualCluster, keeper: &ManualCluster) -> Result<Image> {
 }
 
 fn hashes(c: &ManualCluster) -> Result<String> {
-    c.sh("for name in $(pstorage volume list --json | jq -r '.volumes[].name'); do echo $name $(pstorage volume export -q $name - | md5sum); done")
+    let names = c.sh("pstorage volume list --json | jq -r '.volumes[].name'")?;
+    names.lines().map(|name| c.sh(&format!("echo {name} $(pstorage volume export -q {name} - | md5sum)"))).collect()
 }
 
 #[test]
@@ -65,12 +66,12 @@ fn a_lost_cluster_is_rebuilt_from_s3_as_the_guide_says() -> Result<()> {
     let mut old = cluster("drill-old", 1, 3, "3:2")?;
     let image = install(&mut old, &new)?;
     old.sh(&add_target)?;
-    old.sh(&format!(
-        "(umask 077; mkdir -p etc/encryption-keys; head -c 32 /dev/urandom | base64 >etc/encryption-keys/default)
-        for n in $(seq {}); do head -c 1M /dev/urandom | pstorage volume import v$n - $(test $((n % 10)) != 0 || echo --encrypt); done
-        pstorage volume create db --size 4M; pstorage fs mkdir /team; echo text >file; pstorage fs put file /team/file",
-        VOLUMES - 3
-    ))?;
+    old.sh("umask 077; mkdir -p etc/encryption-keys; head -c 32 /dev/urandom | base64 >etc/encryption-keys/default")?;
+    for n in 1..=VOLUMES - 3 {
+        let options = if n.is_multiple_of(10) { "--encrypt" } else { "" };
+        old.sh(&format!("head -c 1M /dev/urandom | pstorage volume import v{n} - {options}"))?;
+    }
+    old.sh("pstorage volume create db --size 4M; pstorage fs mkdir /team; echo text >file; pstorage fs put file /team/file")?;
     old.sh(DEFINE)?;
     old.spawn_command("scheduler", old.command("backup scheduler"))?;
     old.sh("pstorage backup schedule set guest 'vm1*' --together --every 365d; pstorage backup schedule set group 'v11*' --together --every 365d
