@@ -14,9 +14,13 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
+use std::time::{Duration, Instant};
 use testkit::http::Client;
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
+
+/// If the checks of an operation take this long, the server accepts it, and reports a refusal as its failure.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Sends `METHOD PATH [BODY]`, and returns the status and the body. A relative path is below `/api/v2/`.
 fn send(client: &Client, line: &str) -> (u16, Value) {
@@ -36,7 +40,14 @@ fn call(client: &Client, line: &str, status: u16) -> Value {
 
 #[track_caller]
 fn refused(client: &Client, line: &str, status: u16, kind: &str) {
-    assert_eq!(call(client, line, status)["error"]["kind"], kind, "{line}");
+    let started = Instant::now();
+    let (actual, mut body) = send(client, line);
+    if actual == 202 && started.elapsed() >= CHECK_TIMEOUT {
+        body = call(client, &format!("GET operations/{}?wait=60", body["id"].as_str().unwrap()), 200);
+    } else {
+        assert_eq!(actual, status, "{line}: {body}");
+    }
+    assert_eq!(body["error"]["kind"], kind, "{line}");
 }
 
 #[track_caller]
