@@ -49,6 +49,8 @@ fn expected_role(method: &str, path: &[&str]) -> Option<&'static str> {
         ("GET", ["directories" | "directory" | "shares", ..]) => "viewer",
         ("GET", _) => return None,
         (_, ["ha", "resources"] | ["ha", "resources", _]) => "administrator",
+        // It creates HA resources.
+        (_, [.., "restore-definitions"]) => "administrator",
         (_, ["scrub"]) => "operator",
         (_, ["directories" | "directory", ..] | ["shares"] | ["shares", _]) => "operator",
         (_, ["volumes" | "deleted-volumes" | "snapshot-groups" | "recovery" | "operations" | "previews", ..])
