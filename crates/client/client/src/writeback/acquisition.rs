@@ -1,9 +1,10 @@
 //! Which directory leases to request, and what a grant covers.
 
-use super::WritebackHandler;
 use super::tree::{Cover, Directory, IDLE_TIMEOUT, Node, Tree};
 use super::walk::Walk;
+use super::{Writeback, WritebackHandler};
 use crate::files::File;
+use crate::op::ClientOp;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, Nanos};
 use wire::directories::{LeasedDirectory, LeasedEntry, REQUESTS_MAX};
@@ -21,6 +22,10 @@ pub(super) const UNSUPPORTED_BACKOFF: Nanos = Nanos::from_secs(30);
 const NODES_MAX: usize = 1 << 16;
 /// The same for directories.
 const DIRECTORIES_MAX: usize = 1 << 12;
+/// The fewest ordinary changes after which unused leases are released early.
+const EARLY_RELEASE_MIN: usize = 16;
+/// Loading this many inodes with a grant costs about as much as one ordinary change.
+const NODES_PER_CHANGE: usize = 256;
 
 /// Whether further directories may be leased.
 pub(super) fn has_room(tree: &Tree) -> bool {
@@ -37,6 +42,8 @@ pub(super) struct Acquisition {
     files_paused_until: Nanos,
     pub paused_until: Nanos,
     pub walk: Walk,
+    /// The ordinary changes that have followed a declined request since the last change in a leased directory.
+    pub changes_elsewhere: usize,
     /// The ordinary operations that may still be changing an inode, by ticket.
     changing: Vec<(u64, InodeId)>,
     /// The inodes that such operations may have changed since the request in flight was sent.
@@ -75,6 +82,32 @@ impl WritebackHandler<'_> {
             a.walk.on_requested(ino, now);
         }
         may_request
+    }
+
+    /// Releases all leases if the application has moved on to directories whose leases are declined.
+    ///
+    /// A session gets leases on only one side of the boundary of a directory with snapshots, so those that it holds may be the
+    /// reason. The leader does not say so. The release therefore waits until the ordinary changes have cost as much as
+    /// acquiring the leases again would, which at most doubles their cost if it does not help.
+    pub(super) fn release_if_moved_on(&mut self, op: &ClientOp) {
+        let Writeback { tree, acquisition, files, write_outs, recalled, .. } = &mut *self.state;
+        let (ClientOp::Meta { op, .. } | ClientOp::Remove { op, .. }) = op else { return };
+        if !op.is_write() || tree.directories.is_empty() || acquisition.declined.is_empty() {
+            return;
+        }
+        if op.named_inodes().iter().any(|ino| tree.nodes.contains_key(ino)) {
+            return;
+        }
+        acquisition.changes_elsewhere += 1;
+        let cost = EARLY_RELEASE_MIN + tree.directories.len() + tree.nodes.len() / NODES_PER_CHANGE;
+        // As with idle directories, a failure before the content is written must still be logged by a revocation.
+        let is_written = files.is_written_upto(u64::MAX) && !write_outs.has_stalled();
+        if acquisition.changes_elsewhere >= cost && is_written {
+            recalled.extend(tree.directories.keys());
+            acquisition.changes_elsewhere = 0;
+            acquisition.declined.clear();
+            acquisition.files_paused_until = Nanos::ZERO;
+        }
     }
 
     /// Records that an ordinary operation is about to change an inode.

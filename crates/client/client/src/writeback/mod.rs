@@ -183,6 +183,7 @@ impl WritebackHandler<'_> {
         if let Some(node) = tree.nodes.get(&ino) {
             acquisition.walk.on_changed(node.directory(), now);
         }
+        acquisition.changes_elsewhere = 0;
         tree.note_change(ino, journal.open_number(), now);
         journal.note_inode(ino, is_updated, now);
         self.state.log.touch(ino);

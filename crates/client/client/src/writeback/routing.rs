@@ -71,7 +71,10 @@ impl WritebackHandler<'_> {
         match result {
             Ok(result) => self.client.ops.report(waiter.ticket, result),
             Err(Detour::Wait) => self.state.waiters.push(waiter),
-            Err(Detour::Ordinary) => return Some((waiter.ticket, waiter.op)),
+            Err(Detour::Ordinary) => {
+                self.release_if_moved_on(&waiter.op);
+                return Some((waiter.ticket, waiter.op));
+            }
         }
         if self.state.journal.is_open_batch_full() {
             self.seal();

@@ -12,7 +12,8 @@ use host::node::{Effects, Input, Node};
 use meta_state::ROOT;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, SessionId, Term};
 use wire::admin::{AdminMsg, Horizon};
-use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
+use wire::file_snapshots::{Change, NewSnapshot};
+use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 
 const NEW_INODE: NewInode = NewInode { mode: 0o755, uid: 0, gid: 0, mtime: None, exact: true };
 
@@ -140,4 +141,39 @@ pub fn tree_walks(mutant: Option<&str>) -> Result<(), String> {
         ensure(waits <= most, &format!("{waits} operations waited in a tree of 43 directories"))?;
     }
     Ok(())
+}
+
+impl Stage {
+    /// Has the holder create files in each of the directories in turn. Returns how many it has created in its memory.
+    fn create_in_turn(&mut self, parents: &[InodeId], prefix: &str, count: u64) -> Result<u64, String> {
+        let before = self.holder_client()?.writeback_stats().changes;
+        for (n, parent) in (0..count).zip(parents.iter().copied().cycle()) {
+            let name = format!("{prefix}{n}").into();
+            let create = MetaOp::Mknod { parent, name, new: NEW_INODE, kind: FileKind::File, rdev: 0 };
+            self.succeed(self.holder, meta(create))?;
+        }
+        Ok(self.holder_client()?.writeback_stats().changes - before)
+    }
+}
+
+pub fn boundary_turns(mutant: Option<&str>) -> Result<(), String> {
+    let mut s = Stage::new(mutant)?;
+    let top = s.inode(s.other, mkdir(ROOT, "top"))?;
+    let inside = s.inode(s.other, mkdir(top, "inside"))?;
+    let outside = s.inode(s.other, mkdir(ROOT, "outside"))?;
+    let snapshot = NewSnapshot { ino: top, name: "one".into(), uuid: 1, created: None, schedule: None };
+    s.succeed(s.other, meta(MetaOp::ChangeSnapshots(Box::new(Change::Take(vec![snapshot])))))?;
+    s.pass(11 * S);
+    for (turn, directory) in [outside, inside, outside, inside].into_iter().enumerate() {
+        let local = s.create_in_turn(&[directory], &format!("turn{turn}-"), 100)?;
+        ensure(local >= 80, &format!("turn {turn} has made only {local} of 100 changes in memory"))?;
+    }
+    // Leases that are in use stay.
+    let local = s.create_in_turn(&[inside, outside], "both", 200)?;
+    ensure(local == 100, &format!("{local} of 200 changes on both sides were made in memory"))?;
+    let (name, to_name, mode) = (b"both0".to_vec(), b"moved".to_vec(), RenameMode::Replace);
+    let rename = MetaOp::Rename { parent: inside, name, to_parent: outside, to_name, mode, keep: false };
+    s.expect_error(meta(rename), ClientError::Meta(MetaError::CrossSnapshot))?;
+    let stats = s.holder_client()?.writeback_stats();
+    ensure(stats.losses == 0, &format!("changes were lost: {stats:?}"))
 }

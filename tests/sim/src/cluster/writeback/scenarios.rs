@@ -44,6 +44,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         ("recall-while-held", "a directory is recalled while the cluster is held", leases::recall_while_held),
         ("uncommitted-inode", "another client names an inode that exists only in memory", leases::uncommitted_inode),
         ("tree-walks", "a tree is changed and removed with few waits", leases::tree_walks),
+        ("boundary-turns", "a holder works on both sides of a snapshot's boundary in turn", leases::boundary_turns),
         (
             "filled-by-another",
             "another client fills the cluster before accepted content arrives",
