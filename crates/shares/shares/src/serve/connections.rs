@@ -25,6 +25,8 @@ const CONNECTIONS_MAX: usize = 1300;
 /// A packet may be lost, or its answer may still go to the old node.
 const TICKLES: u32 = 3;
 const TICKLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A scan of the host's sockets is costly, so a new connection hastens the next one only after this multiple of its duration.
+const SCAN_PAUSE_FACTOR: u32 = 20;
 /// The states of a socket in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 const LISTENING: &str = "0A";
@@ -32,10 +34,15 @@ const LISTENING: &str = "0A";
 pub struct Connections {
     record: InodeId,
     server: SocketAddr,
+    /// The previous server's connections, until they have been reset.
+    inherited: BTreeSet<SocketAddr>,
     /// What the cluster has, and what is being sent to it.
     stored: BTreeSet<SocketAddr>,
     sent: BTreeSet<SocketAddr>,
     update: Repeated,
+    /// The result of [`accepted_count`] before the last scan, and from when another may be hastened.
+    accepted: Option<u64>,
+    next_early_scan: Instant,
     tickles_left: u32,
     next_tickle: Instant,
 }
@@ -83,6 +90,14 @@ fn peers(local: SocketAddr, wanted: &str) -> BTreeSet<SocketAddr> {
     tables.iter().flat_map(|table| table.lines()).filter_map(peer).take(CONNECTIONS_MAX).collect()
 }
 
+/// Returns how many TCP connections this host has accepted. Unlike the list of sockets, that is cheap to read.
+fn accepted_count() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/net/snmp").ok()?;
+    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
+    let (names, values) = (lines.next()?, lines.next()?);
+    names.zip(values).find(|(name, _)| *name == "PassiveOpens")?.1.parse().ok()
+}
+
 /// Returns a TCP header with the flag ACK, and sequence numbers of zero.
 fn tickle_ack(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let octets = |address: SocketAddr| match address.ip() {
@@ -102,34 +117,54 @@ fn tickle_ack(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
 
 impl Connections {
     pub fn load(link: &mut Link, record: InodeId, server: SocketAddr) -> Result<Connections> {
-        let stored = match link.meta(MetaOp::Getxattr { ino: record, name: XATTR.into() })? {
+        let stored: BTreeSet<SocketAddr> = match link.meta(MetaOp::Getxattr { ino: record, name: XATTR.into() })? {
             Ok(MetaOutcome::Body(text)) => String::from_utf8_lossy(&text).lines().flat_map(str::parse).collect(),
             _ => BTreeSet::new(),
         };
         let (sent, update, next_tickle) = (BTreeSet::new(), Repeated::new(), Instant::now());
         let tickles_left = if stored.is_empty() { 0 } else { TICKLES };
-        Ok(Connections { record, server, stored, sent, update, tickles_left, next_tickle })
+        let (inherited, accepted, next_early_scan) = (stored.clone(), None, Instant::now());
+        Ok(Connections {
+            record,
+            server,
+            inherited,
+            stored,
+            sent,
+            update,
+            accepted,
+            next_early_scan,
+            tickles_left,
+            next_tickle,
+        })
     }
 
     pub fn has_listener(&self) -> bool {
         !peers(self.server, LISTENING).is_empty()
     }
 
-    /// Resets the previous server's connections, and then stores the present ones whenever they change.
+    /// Resets the previous server's connections, and stores the present ones whenever they change.
     pub fn poll(&mut self, link: &mut Link) {
-        if self.tickles_left > 0 {
-            if Instant::now() >= self.next_tickle {
-                (self.tickles_left, self.next_tickle) = (self.tickles_left - 1, Instant::now() + TICKLE_INTERVAL);
-                if let Err(e) = self.tickle() {
-                    tracing::warn!("cannot reset the clients' old connections: {e}");
-                }
+        if self.tickles_left > 0 && Instant::now() >= self.next_tickle {
+            (self.tickles_left, self.next_tickle) = (self.tickles_left - 1, Instant::now() + TICKLE_INTERVAL);
+            if let Err(e) = self.tickle() {
+                tracing::warn!("cannot reset the clients' old connections: {e}");
             }
-            return;
+            if self.tickles_left == 0 {
+                self.inherited.clear();
+            }
+        }
+        // Until it is stored, a new connection would outlast a power loss.
+        if Instant::now() >= self.next_early_scan && accepted_count() != self.accepted {
+            self.update.hasten();
         }
         let store = || {
+            let started = Instant::now();
+            self.accepted = accepted_count();
             self.sent = peers(self.server, ESTABLISHED);
+            self.next_early_scan = Instant::now() + started.elapsed() * SCAN_PAUSE_FACTOR;
             // The watchdog's connections come and go.
             self.sent.retain(|peer| !peer.ip().is_loopback());
+            self.sent.extend(self.inherited.iter().take(CONNECTIONS_MAX - self.sent.len()));
             let value = self.sent.iter().map(|peer| format!("{peer}\n")).collect::<String>().into();
             let op = MetaOp::Setxattr { ino: self.record, name: XATTR.into(), value, mode: XattrMode::Either };
             (self.sent != self.stored).then_some(op)
@@ -142,7 +177,7 @@ impl Connections {
     fn tickle(&self) -> io::Result<()> {
         let socket = socket(self.server.ip(), SocketType::RAW)?;
         net::bind(&socket, &SocketAddr::new(self.server.ip(), 0))?;
-        for client in self.stored.difference(&peers(self.server, ESTABLISHED)) {
+        for client in self.inherited.difference(&peers(self.server, ESTABLISHED)) {
             let (packet, to) = (tickle_ack(self.server, *client), SocketAddr::new(client.ip(), 0));
             // A client without a route must not keep the others waiting.
             let _ = net::sendto(&socket, &packet, SendFlags::DONTWAIT, &to);
@@ -160,8 +195,10 @@ mod tests {
     fn listeners_and_their_clients_are_found() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = listener.local_addr().unwrap();
+        let before = accepted_count().unwrap();
         let client = TcpStream::connect(server).unwrap();
         let _accepted = listener.accept().unwrap();
+        assert!(accepted_count().unwrap() > before);
         assert_eq!(peers(server, LISTENING).len(), 1);
         assert_eq!(peers(server, ESTABLISHED), [client.local_addr().unwrap()].into());
     }
