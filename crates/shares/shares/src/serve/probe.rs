@@ -86,11 +86,15 @@ impl Probe {
                 connect_from(0, server, limit).and_then(|stream| smb::connect_to_all(stream, shares, nt_hash))
             }
         };
-        result.unwrap_or_else(|e| match e.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::ConnectionRefused => Health::Silent,
-            _ => Health::Unknown(e.to_string()),
-        })
+        health_of(result)
     }
+}
+
+fn health_of(result: io::Result<Health>) -> Health {
+    result.unwrap_or_else(|e| match e.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::ConnectionRefused => Health::Silent,
+        _ => Health::Unknown(e.to_string()),
+    })
 }
 
 #[cfg(test)]
@@ -104,6 +108,52 @@ mod tests {
     fn a_listener_that_accepts_nothing_is_silent() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         assert_eq!(PROBE.run(listener.local_addr().unwrap(), Duration::from_millis(20)), Health::Silent);
+    }
+
+    /// Returns a client of a server that reads one message with these flags, and answers it with `reply`.
+    fn client_of(flags: u32, reply: Vec<u8>) -> TcpStream {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut stream = listener.accept().unwrap().0;
+        std::thread::spawn(move || {
+            receive(&mut stream, flags).unwrap();
+            stream.write_all(&[&(flags | reply.len() as u32).to_be_bytes(), &reply[..]].concat()).unwrap();
+        });
+        client
+    }
+
+    #[test]
+    fn the_status_of_an_nfs_reply_decides() {
+        let health = |status: u32| {
+            let reply = [&[0; 24][..], &status.to_be_bytes()].concat();
+            nfs::read_root(client_of(1 << 31, reply), "data").unwrap()
+        };
+        assert_eq!(health(0), Health::Serving);
+        assert!(matches!(health(2), Health::Refusing(_)));
+    }
+
+    #[test]
+    fn an_nfs_server_that_does_not_answer_is_silent() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = connect_from(0, listener.local_addr().unwrap(), Duration::from_millis(20));
+        assert_eq!(health_of(stream.and_then(|stream| nfs::read_root(stream, "data"))), Health::Silent);
+    }
+
+    #[test]
+    fn a_server_that_answers_a_request_of_the_announced_length_is_not_silent() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = std::thread::spawn(move || {
+            let mut stream = listener.accept().unwrap().0;
+            let request = receive(&mut stream, 0).unwrap();
+            stream.write_all(b"\0\0\0\x05reply").unwrap();
+            let mut surplus = Vec::new();
+            stream.read_to_end(&mut surplus).unwrap();
+            (request.len(), surplus)
+        });
+        assert!(matches!(PROBE.run(address, Duration::from_secs(120)), Health::Unknown(_)));
+        // The header, and a negotiation with one dialect.
+        assert_eq!(server.join().unwrap(), (64 + 38, Vec::new()));
     }
 
     #[test]

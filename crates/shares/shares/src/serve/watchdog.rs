@@ -89,27 +89,39 @@ impl Watchdog {
     }
 }
 
+/// Decides when to probe, and whether silence counts.
+struct Prober {
+    is_starting: bool,
+    /// The probes to leave out while the server waits for the cluster. Each would occupy one of its threads or processes.
+    skips: u32,
+}
+
+impl Prober {
+    /// Returns `None` if the server waits for the cluster.
+    fn probe(&mut self, run: impl FnOnce() -> Health, is_waiting: impl Fn() -> bool) -> Option<Health> {
+        if self.skips > 0 && is_waiting() {
+            self.skips -= 1;
+            return None;
+        }
+        let health = Some(run()).filter(|health| *health != Health::Silent || !is_waiting());
+        self.skips = if health.is_none() && !self.is_starting { MISSES_MAX } else { 0 };
+        self.is_starting &= !matches!(health, Some(Health::Serving | Health::Unknown(_)));
+        health
+    }
+}
+
 fn repeat_probe(
     probe: &Probe,
     address: SocketAddr,
-    mut is_starting: bool,
+    is_starting: bool,
     is_waiting: impl Fn() -> bool,
     results: &SyncSender<Option<Health>>,
 ) {
-    let mut skips = 0;
+    let mut prober = Prober { is_starting, skips: 0 };
     loop {
         let started = Instant::now();
-        // Each probe that waits for the cluster occupies a thread or a process of the server.
-        let health = if skips > 0 && is_waiting() {
-            skips -= 1;
-            None
-        } else {
-            let health = Some(probe.run(address, INTERVAL)).filter(|health| *health != Health::Silent || !is_waiting());
-            skips = if health.is_none() && !is_starting { MISSES_MAX } else { 0 };
-            health
-        };
-        is_starting &= !matches!(health, Some(Health::Serving | Health::Unknown(_)));
-        let is_hurried = is_starting && health != Some(Health::Silent);
+        let health = prober.probe(|| probe.run(address, INTERVAL), &is_waiting);
+        let is_hurried = prober.is_starting && health != Some(Health::Silent);
         if results.send(health).is_err() {
             return;
         }
@@ -141,6 +153,16 @@ mod tests {
         }
         (1..MISSES_MAX).for_each(|_| findings.add(Some(Health::Silent)).unwrap());
         assert!(findings.add(Some(Health::Silent)).is_err());
+    }
+
+    #[test]
+    fn silence_counts_only_after_the_wait_for_the_cluster() {
+        let (mut prober, mut findings) = (Prober { is_starting: false, skips: 0 }, Findings::default());
+        let is_restarted = |turn: &u32| {
+            let health = if *turn == 6 { Health::Serving } else { Health::Silent };
+            findings.add(prober.probe(|| health, || (10..=100).contains(turn))).is_err()
+        };
+        assert_eq!((1..1000).find(is_restarted), Some(100 + MISSES_MAX));
     }
 
     #[test]
