@@ -37,7 +37,7 @@ const RESERVED_BY_SAMBA: [(&str, &str); 7] = [
          disablespoolss printcap printcapname",
     ),
     (COHERENCE, "*oplocks smb2leases smb3directoryleases durablehandles locking posixlocking"),
-    (DURABILITY, "strictsync"),
+    (DURABILITY, "strictsync aiowritebehind"),
     (MONITOR, "available -valid"),
     ("it would replace the configuration", "include configfile configbackend copy preloadmodules vfsobject shadow:*"),
     ("it runs a program as root on the nodes", "*command *script *exec *program panicaction perfcountmodule"),
@@ -104,6 +104,10 @@ pub(crate) fn check(protocol: Protocol, name: &str, value: &str) -> Result<()> {
         let is_reserved = patterns.split(' ').any(|pattern| matches(pattern, &key));
         ensure_as!(InvalidInput, !is_reserved, "the option `{name}` cannot be set, because {reason}");
     }
+    // Such a module keeps attributes in a database, which is new at each start of the server.
+    if let Some(module) = value.split(' ').find(|module| name == SAMBA_MODULES && module.ends_with("_tdb")) {
+        bail_as!(InvalidInput, "the module `{}` cannot be loaded, because {DURABILITY}", module.escape_debug());
+    }
     ensure_as!(
         InvalidInput,
         is_value && value.len() <= TEXT_MAX,
@@ -139,6 +143,9 @@ mod tests {
             assert!(!is_accepted(Protocol::Smb, name, "yes"), "{name}");
         }
         for (name, value) in [("comment", "a\nguest ok = yes"), ("comment", "a\\ "), ("vfs objects", "/tmp/a.so")] {
+            assert!(!is_accepted(Protocol::Smb, name, value), "{value}");
+        }
+        for (name, value) in [("vfs objects", "recycle xattr_tdb"), ("aio write behind", "/*.tmp/")] {
             assert!(!is_accepted(Protocol::Smb, name, value), "{value}");
         }
         assert!(is_accepted(Protocol::Nfs, "MaxRead", "65536"));
