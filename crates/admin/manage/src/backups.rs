@@ -8,6 +8,7 @@ pub(crate) mod schedules;
 mod several;
 
 use crate::layout::{Change, FailureDomain, Layout};
+use crate::shares::SharedDirectories;
 use crate::volumes::{AccessMode, Settings, VolumeFile};
 use crate::{Cluster, Observer, Result};
 use backup_volumes::{Origin, Resumption, VolumeSource};
@@ -154,7 +155,17 @@ impl Backups<'_> {
 
     /// Creates the directory or file `destination` from a backup. It gets the storage attributes of its parent.
     pub fn restore_path(&self, backup: &PathBackup, destination: &str) -> Result<Restored> {
-        Ok(backup.restore(&self.0.at, destination, self.0.observer())?)
+        let observer = self.0.observer();
+        let shared = self.0.with_link(|link| Ok(SharedDirectories::below(link, &[destination])))?;
+        let restored = backup.restore(&self.0.at, destination, observer).map_err(|e| shared.explain_refusal(e))?;
+        if !shared.is_empty() {
+            // The restore has succeeded, whether or not the cluster still answers.
+            let _ = self.0.with_link(|link| {
+                shared.report_changes(link, observer);
+                Ok(())
+            });
+        }
+        Ok(restored)
     }
 
     /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this

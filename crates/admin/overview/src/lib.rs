@@ -38,6 +38,7 @@ pub mod retained;
 pub mod risks;
 pub mod servers;
 mod settings;
+mod shares;
 pub mod sites;
 pub mod snapshots;
 pub mod space;

@@ -22,7 +22,10 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     disks::evaluate(advice, &disks::of(snapshot), &mut verdict);
     DiskEncryption::of(snapshot).evaluate(&mut verdict);
     snapshot.nodes.iter().for_each(|all| nodes::evaluate(advice, all, &mut verdict));
-    resources::status_of(snapshot).iter().for_each(|ha| resources::evaluate(advice, ha, &mut verdict));
+    if let Some(ha) = resources::status_of(snapshot) {
+        resources::evaluate(advice, &ha, &mut verdict);
+        crate::shares::evaluate(advice, &ha, &mut verdict);
+    }
     Stores::of(snapshot).evaluate(&mut verdict);
     NativeSnapshots::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));
     Retained::of(snapshot).iter().for_each(|all| all.evaluate(&mut verdict));

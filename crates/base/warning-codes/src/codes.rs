@@ -195,6 +195,9 @@ warning_codes! {
              `no-quorum-policy=ignore`.";
         HaUnreadable = "ha-unreadable", Warning,
             "The HA store cannot be read. Upgrade this host, or replace the configuration with `ha import --replace`.";
+        ShareNoDirectory = "share-no-directory", Critical,
+            "A share's server runs, but [no directory](shares.md#moving-or-replacing-the-directory) is at the share's \
+             path. Put one there, or run `share set --path`.";
         SnapshotStore = "snapshot-store", Warning,
             "A [snapshot store](csnap.md#stores) is unavailable, full or corrupt, has [damaged](damaged-data.md) \
              snapshots, or a schedule has failed.";

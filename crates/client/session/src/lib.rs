@@ -17,6 +17,7 @@ mod metadata;
 pub mod metrics;
 pub mod observer;
 pub mod records;
+pub mod unserved_shares;
 
 pub use addressing::{cluster, find, known, known_paths, local_servers, probe, rediscovery};
 pub use local::{json_file, keys, location, node, service_user, timed_read};

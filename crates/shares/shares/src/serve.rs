@@ -11,6 +11,7 @@ mod processes;
 mod samba;
 mod sandbox;
 mod target;
+mod unserved;
 mod watchdog;
 
 pub use samba::passwords::run_hook as run_password_hook;
@@ -28,6 +29,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use target::{Target, TargetWatcher};
 use types::InodeId;
+use unserved::UnservedShares;
 use watchdog::Watchdog;
 use wire::LeaseKind;
 use wire::file_shares::ShareOp;
@@ -37,6 +39,8 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 pub const READY: &str = "ready";
 const TURN: Duration = Duration::from_millis(50);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The HA manager limits only the first start of the server, and not one that applies a change.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A protocol's server with its mounts.
 trait Service {
@@ -78,6 +82,11 @@ impl Repeated {
         Repeated { ticket: None, next: Instant::now() }
     }
 
+    /// Makes the next operation due at once.
+    fn hasten(&mut self) {
+        self.next = Instant::now();
+    }
+
     /// Returns a result if one has arrived. Otherwise it sends the next operation, if that is due and there is one.
     fn poll(&mut self, link: &mut Link, op: impl FnOnce() -> Option<MetaOp>) -> Option<Result<MetaOutcome, MetaError>> {
         let Some(ticket) = self.ticket else {
@@ -112,8 +121,8 @@ fn serve(at: &ClusterSpec, name: &str, on_ready: &dyn Fn() -> Result<()>) -> Res
         bail!("{reason}");
     }
     sandbox::enter().context("cannot create a mount namespace")?;
-    let mut supervisor =
-        Supervisor { watcher: TargetWatcher::new(name, record), signals, events: Vec::new(), on_ready };
+    let (watcher, unserved) = (TargetWatcher::new(name, record), UnservedShares::load(&mut link, name)?);
+    let mut supervisor = Supervisor { watcher, unserved, signals, events: Vec::new(), on_ready };
     let result = supervisor.serve(&mut link, record);
     result.and(link.close())
 }
@@ -131,6 +140,7 @@ fn require_directory(target: &Target) -> Result<()> {
 
 struct Supervisor<'a> {
     watcher: TargetWatcher,
+    unserved: UnservedShares,
     signals: Caught,
     /// The tickets of the events that are being logged.
     events: Vec<u64>,
@@ -180,13 +190,17 @@ impl Supervisor<'_> {
         // It starts once the server listens.
         let mut watchdog = None::<Watchdog>;
         let mut is_ready = false;
+        let started = Instant::now();
         while !self.signals.take() {
             link.poll(TURN)?;
             self.events.retain(|ticket| link.take_result(*ticket).is_none());
+            self.unserved.poll(link, &target);
             service.poll(link, watchdog.is_some())?;
             let Some(running) = &mut watchdog else {
                 if connections.has_listener() {
                     watchdog = Some(Watchdog::start(service.probe(), target.share.address, true)?);
+                } else if started.elapsed() >= LISTEN_TIMEOUT {
+                    bail!("the server has not begun to listen within {} s", LISTEN_TIMEOUT.as_secs());
                 }
                 continue;
             };

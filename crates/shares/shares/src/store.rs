@@ -5,8 +5,9 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use session::link::Link;
 use session::locks::{self, CHANGE_TIMEOUT};
-use session::observer::Observer;
+use session::observer::{Observer, Unattended};
 use session::records::{Envelope, Record, require_level};
+use session::unserved_shares::{self, UnservedShare};
 use session::{ensure_as, error_as, files};
 use transfer::path;
 use types::InodeId;
@@ -73,18 +74,19 @@ pub fn server_of_attached(link: &mut Link, name: &str) -> Result<Option<String>>
     Ok(readable(link)?.into_iter().find(has_it).map(|share| share.name))
 }
 
-/// Like [`all`], without warnings.
+/// Like [`all`], but its warnings only go to the log.
 pub fn readable(link: &mut Link) -> Result<Vec<Share>> {
-    struct Quiet;
-    impl Observer for Quiet {
-        fn warn(&self, _: &str) {}
-    }
-    all(link, &Quiet)
+    all(link, &Unattended)
 }
 
 /// Returns the shares that can be read, and warns of the others.
 pub fn all(link: &mut Link, observer: &dyn Observer) -> Result<Vec<Share>> {
     Ok(ShareRecord::list(link)?.warn(observer).into_iter().map(|entry| entry.value.share).collect())
+}
+
+/// Returns the shares that a server has last reported to have no directory.
+pub(crate) fn unserved(link: &mut Link, server: &str) -> Result<Vec<UnservedShare>> {
+    Ok(unserved_shares::list(link)?.into_iter().filter(|unserved| unserved.server == server).collect())
 }
 
 /// Keeps other commands from changing any share until this session ends.
@@ -134,7 +136,11 @@ pub fn create(link: &mut Link, share: &Share) -> Result<()> {
 /// Deletes the definition, and the records that the server has kept beside it.
 pub fn delete(link: &mut Link, name: &str) -> Result<()> {
     let Some(ino) = ShareRecord::find(link, name)? else { return Ok(()) };
-    let mut directories = vec![(files::create_directory(link, SHARES_DIRECTORY)?, Vec::from(name), ino)];
+    let top = files::create_directory(link, SHARES_DIRECTORY)?;
+    for unserved in unserved(link, name)? {
+        path::unlink(link, top, unserved.file_name().into())?;
+    }
+    let mut directories = vec![(top, Vec::from(name), ino)];
     let mut next = 0;
     while let Some(&(_, _, parent)) = directories.get(next) {
         for entry in path::list(link, parent)? {

@@ -1,14 +1,17 @@
 //! NFS and SMB shares on hosts in namespaces, with clients in user space on the bridge.
 
 mod office;
+mod torture;
 
-use crate::fixture::TIMEOUT;
 use crate::networks::Nodes;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use std::time::Duration;
 use testkit::prerequisite::{can_mount, has, has_root};
 use testkit::process::wait_until;
 
+/// A command may have to wait for a start that fails, a stop and another start. The HA manager allows each 60 s.
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// `nfs PATH` is a URL of the NFS share, and `smb USER%PASSWORD COMMANDS` uses the SMB share. libnfs 4.0 cannot write
 /// more than 4 KiB over NFS 4.
 const CLIENTS: &str = r#"
@@ -63,7 +66,8 @@ impl Shares {
     /// Runs a script in the mount of the first host, where `p` is the program.
     fn admin(&mut self, script: &str) -> Result<String> {
         let program = self.nodes.cluster.exe().display().to_string();
-        self.nodes.sh(1, &format!("p() {{ {program} \"$@\"; }}; cd {}; {script}", self.root))
+        let script = format!("p() {{ {program} \"$@\"; }}; cd {}; {script}", self.root);
+        Ok(self.nodes.hosts.host(1).run_ok(&["sh", "-ec", &script], TIMEOUT)?.stdout)
     }
 
     fn refused(&mut self, args: &str, text: &str) -> Result<()> {
@@ -203,7 +207,7 @@ impl Shares {
     }
 
     fn other_hosts_get_no_lock_until_the_share_has_returned(&mut self) -> Result<()> {
-        ensure!(self.can_lock());
+        wait_until("the end of the restart's grace period", TIMEOUT, || self.can_lock())?;
         self.admin("p ha stop data")?;
         ensure!(!self.can_lock() && self.share("data")?["grace_period"] == true);
         self.admin("p ha start data")?;
@@ -267,7 +271,7 @@ fn a_server_or_mount_that_hangs_is_restarted_unless_it_waits_for_the_cluster() -
          until pgrep ganesha.nfsd && pgrep -x smbd; do sleep 1; done",
     )?;
     let servers = "echo $(pgrep -o ganesha.nfsd) $(pgrep -ox smbd)";
-    let (first, patience) = (s.admin(servers)?, std::time::Duration::from_secs(45));
+    let (first, patience) = (s.admin(servers)?, Duration::from_secs(45));
     std::thread::sleep(patience);
     ensure!(s.admin(servers)? == first, "a healthy server was restarted");
 

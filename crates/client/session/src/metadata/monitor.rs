@@ -7,6 +7,7 @@ use crate::link::Link;
 use crate::placements::DegradedVolumes;
 use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
 use crate::quorum::AuthFailure;
+use crate::unserved_shares::{self, UnservedShare};
 use crate::{disks, ensure_as, find, keys, known};
 use anyhow::{Result, bail, ensure};
 use net::{AddressBook, BlockingConnection, ConnectionError};
@@ -20,6 +21,7 @@ use wire::admin_records::{AdminRecords, RECORD_MESSAGES};
 use wire::coordination::CoordinationMsg;
 use wire::coordination::query::{Answer, Overview, Query};
 use wire::failover::{FAILOVER_MESSAGES, FailoverReport};
+use wire::file_shares::SHARES_DIRECTORY;
 use wire::file_snapshots::FileSummary;
 use wire::ha::{HaMsg, Revision, Update};
 use wire::health::{DISKS_DIRECTORY, Health, HealthMsg};
@@ -73,6 +75,8 @@ pub struct Snapshot {
     pub nodes: Option<Overview>,
     /// Filled in by [`Monitor::poll_with_space`], if the cluster has an HA configuration and this host may read it.
     pub ha: Option<Update>,
+    /// Filled in along with `ha`.
+    pub unserved_shares: Vec<UnservedShare>,
     /// `None` without a leader, or if its release does not assess them.
     pub risks: Option<Risks>,
     /// Empty without a leader, or if its release has no sites.
@@ -499,6 +503,7 @@ pub struct Monitor {
     /// A background search for the cluster by name, which runs while no known address responds.
     search: Option<Receiver<Result<ClusterInfo>>>,
     disks: disks::Cache,
+    unserved_shares: unserved_shares::Cache,
 }
 
 impl Monitor {
@@ -525,6 +530,7 @@ impl Monitor {
                     leader: None,
                     search: None,
                     disks: Default::default(),
+                    unserved_shares: Default::default(),
                 })
             }
             opened => opened,
@@ -543,6 +549,7 @@ impl Monitor {
             leader: None,
             search: None,
             disks: Default::default(),
+            unserved_shares: Default::default(),
         }
     }
 
@@ -665,6 +672,14 @@ impl Monitor {
             self.leader.take_if(|_| read.is_err());
             snapshot.ha = read.ok().flatten().filter(|update| update.configuration.is_some());
         }
+        if let Some(leader) = self.leader.as_mut().filter(|_| snapshot.ha.is_some()) {
+            let answer = leader.query_nodes(Query::DirectoryVersion { name: SHARES_DIRECTORY.into() });
+            self.leader.take_if(|_| answer.is_err());
+            if let Ok(Some(Answer::Version(version))) = answer {
+                self.unserved_shares.refresh(&self.at, version, TIMEOUT);
+            }
+        }
+        snapshot.unserved_shares = self.unserved_shares.shares.clone();
         if is_scoped && self.leader.is_some() {
             self.disks.refresh(&self.at, Some(disks::unix_seconds() / SCOPED_DISKS_INTERVAL.as_secs()), TIMEOUT);
         } else if let Some(leader) = self.leader.as_mut() {

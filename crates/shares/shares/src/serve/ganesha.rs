@@ -232,6 +232,11 @@ impl Service for Ganesha {
             self.state.signal(Signal::TERM);
             self.files.end(Signal::TERM);
             self.state.end(Signal::TERM);
+        } else {
+            [&mut self.files, &mut self.state, &mut self.server].into_iter().for_each(|p| p.signal(Signal::KILL));
+            self.device = None;
+            // The next server may need the port at once.
+            self.server.wait_for_exit();
         }
     }
 }

@@ -7,13 +7,12 @@ use super::{Repeated, submit, take_result};
 use crate::Share;
 use crate::store::ShareRecord;
 use anyhow::{Context, Result};
+use session::files::ROOT;
 use session::link::Link;
 use session::records::Record;
 use std::collections::BTreeMap;
 use types::InodeId;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
-
-const ROOT: InodeId = InodeId(1);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Directory {

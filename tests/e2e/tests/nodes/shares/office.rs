@@ -1,8 +1,9 @@
 //! What the users and the administrator of an office do with SMB shares.
 
-use super::{Shares, can_share};
-use anyhow::{Result, ensure};
-use serde_json::json;
+use super::{Shares, TIMEOUT, can_share};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use testkit::process::wait_until;
 
 /// `sales USER%PASSWORD COMMANDS` uses the second share of the server.
 const SALES: &str = r#"sales() { smbclient -s /dev/null //192.168.0.51/sales -U "$1" -c "$2"; }"#;
@@ -44,6 +45,20 @@ impl Shares {
     fn session_ends(&mut self, session: &str) -> Result<()> {
         let wait = format!("until grep -q NT_STATUS /run/{session}.out; do send {session} du; sleep 0.2; done");
         self.admin(&format!("{SESSIONS}; {wait}")).map(drop)
+    }
+
+    /// Waits until `status` reports that `sales` has no directory, or no longer does.
+    fn expect_warning(&mut self, is_expected: bool) -> Result<()> {
+        let mut status = String::new();
+        let waited = wait_until("a change of the warning", TIMEOUT, || {
+            status = self.admin("p status --json || true").unwrap_or_default();
+            let Ok(json) = status.parse::<Value>() else { return false };
+            let has_it = |warning: &Value| {
+                warning["code"] == "share-no-directory" && warning.to_string().contains("share set sales --path")
+            };
+            json["warnings"].as_array().is_some_and(|all| all.iter().any(has_it) == is_expected)
+        });
+        waited.map(drop).context(status)
     }
 
     fn a_name_that_samba_knows_gets_only_its_rights(&mut self) -> Result<()> {
@@ -145,16 +160,32 @@ impl Shares {
         ensure!(warning.contains("share `sales` serves nothing"), "{warning}");
         let sales = self.share("sales")?;
         ensure!(json!([sales["state"], sales["server"], sales["has_directory"]]) == json!(["failed", "docs", false]));
+        self.expect_warning(true)?;
         self.session_ends("before-rename")?;
         self.expect_of_sales("sales ann%own-secret ls", false, "BAD_NETWORK_NAME")?;
 
         self.admin("p share set sales --path /office/sales-old; echo renamed >office/sales-old/ledger")?;
         self.expect_of_sales("sales ann%own-secret 'get ledger -'", true, "renamed")?;
+        self.expect_warning(false)?;
         self.admin("p fs mkdir /office/sales; p share set sales --path /office/sales")?;
         let warning = self.admin("p fs rm -r /office/sales; p fs rollback /office@tuesday --yes 2>&1")?;
         ensure!(warning.contains("share `sales` now serves the new directory"), "{warning}");
         self.expect_of_sales("sales ann%own-secret 'get ledger -'", true, "original")?;
         self.session_works("ann")
+    }
+
+    fn a_restore_says_what_happens_to_the_share(&mut self) -> Result<()> {
+        self.admin(
+            "mkdir /run/backups; echo repository-secret | p backup target add local /run/backups -P
+             p backup create /office/sales",
+        )?;
+        let refusal = self.admin("! p backup restore /office/sales 2>&1")?;
+        ensure!(refusal.contains("after a rename, the clients of `sales` get nothing until the restore"), "{refusal}");
+        let warning = self.admin(
+            "echo new >office/sales/ledger; mv office/sales office/damaged; p backup restore /office/sales 2>&1",
+        )?;
+        ensure!(warning.contains("share `sales` now serves the new directory"), "{warning}");
+        self.expect_of_sales("sales ann%own-secret 'get ledger -'", true, "original")
     }
 
     fn options_and_the_profile_reach_the_server(&mut self) -> Result<()> {
@@ -197,6 +228,7 @@ fn an_office_uses_several_smb_shares_of_one_server() -> Result<()> {
     s.a_user_sees_her_quota()?;
     s.a_share_has_the_versions_of_a_directory_above_it()?;
     s.a_second_share_follows_its_path_and_disturbs_no_other()?;
+    s.a_restore_says_what_happens_to_the_share()?;
     s.admin("p ha move docs")?;
     s.expect_of_sales("sales ann%own-secret 'get ledger -'", true, "original")?;
     s.expect("smb ann%secret-1 ls", false, "LOGON_FAILURE")?;

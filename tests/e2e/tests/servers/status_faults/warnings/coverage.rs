@@ -5,7 +5,7 @@ use testkit::tools::workspace;
 use warning_codes::WarningCode;
 
 /// The codes that a test outside this soak provokes, follows and sees clear, with its file below `tests/e2e`.
-const TESTED_ELSEWHERE: [(&str, &str); 13] = [
+const TESTED_ELSEWHERE: [(&str, &str); 14] = [
     ("rise-waiting", "tests/servers/hosts.rs"),
     ("no-site", "tests/servers/sites.rs"),
     ("site-at-risk", "tests/servers/sites.rs"),
@@ -17,6 +17,7 @@ const TESTED_ELSEWHERE: [(&str, &str); 13] = [
     ("cut-off", "tests/servers/sites.rs"),
     ("power-loss", "tests/volumes/power_cut.rs"),
     ("ha-unreadable", "tests/servers/status_faults/warnings/unreadable.rs"),
+    ("share-no-directory", "tests/nodes/shares/office.rs"),
     ("mixed-versions", "src/operations/upgrade/mod.rs"),
     ("encryption-mixed", "src/operations/encrypted_disks/steps.sh"),
 ];
