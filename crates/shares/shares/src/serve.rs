@@ -10,6 +10,7 @@ mod probe;
 mod processes;
 mod samba;
 mod sandbox;
+mod sockets;
 mod target;
 mod unserved;
 mod watchdog;
@@ -37,7 +38,8 @@ use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 /// The content of the status file once clients can connect. Any other content is the reason for an exit.
 pub const READY: &str = "ready";
-const TURN: Duration = Duration::from_millis(50);
+/// A new connection should be noticed and recorded within the 40 ms for which the kernel delays an acknowledgement.
+const TURN: Duration = Duration::from_millis(20);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The HA manager limits only the first start of the server, and not one that applies a change.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,8 +5,10 @@
 //! the right numbers, and the kernel, which does not know the connection, resets it.
 
 use super::Repeated;
+use super::sockets::{State, accepted_count, peers};
 use crate::{Protocol, Share};
 use anyhow::{Context, Result, bail};
+use nix::sys::socket::{setsockopt, sockopt::IpTransparent};
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
 use session::link::Link;
@@ -25,11 +27,8 @@ const CONNECTIONS_MAX: usize = 1300;
 /// A packet may be lost, or its answer may still go to the old node.
 const TICKLES: u32 = 3;
 const TICKLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A scan of the host's sockets is costly, so a new connection hastens the next one only after this multiple of its duration.
-const SCAN_PAUSE_FACTOR: u32 = 20;
-/// The states of a socket in `/proc/net/tcp`.
-const ESTABLISHED: &str = "01";
-const LISTENING: &str = "0A";
+/// The host may accept many connections, so a new one hastens a scan only after this multiple of the last one's duration.
+const SCAN_PAUSE_FACTOR: u32 = 10;
 
 pub struct Connections {
     record: InodeId,
@@ -69,33 +68,14 @@ pub fn check_port(share: &Share) -> Result<()> {
     }
 }
 
-/// Parses an address of `/proc/net/tcp` or `tcp6`, which consists of 32-bit words in the host's byte order.
-fn parse_address(text: &str) -> Option<SocketAddr> {
-    let (ip, port) = text.split_once(':')?;
-    let word = |at: usize| Some(u32::from_str_radix(ip.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let bytes = (0..ip.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-    let ip = v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), u16::from_str_radix(port, 16).ok()?))
-}
-
-/// Returns the remote addresses of the sockets in a state.
-fn peers(local: SocketAddr, wanted: &str) -> BTreeSet<SocketAddr> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
-    let peer = |line: &str| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (own, peer, state) = (fields.next()?, fields.next()?, fields.next()?);
-        (state == wanted && parse_address(own)? == local).then(|| parse_address(peer))?
-    };
-    tables.iter().flat_map(|table| table.lines()).filter_map(peer).take(CONNECTIONS_MAX).collect()
-}
-
-/// Returns how many TCP connections this host has accepted. Unlike the list of sockets, that is cheap to read.
-fn accepted_count() -> Option<u64> {
-    let counters = std::fs::read_to_string("/proc/net/snmp").ok()?;
-    let mut lines = counters.lines().filter(|line| line.starts_with("Tcp:")).map(str::split_whitespace);
-    let (names, values) = (lines.next()?, lines.next()?);
-    names.zip(values).find(|(name, _)| *name == "PassiveOpens")?.1.parse().ok()
+/// Sets up a server's listening socket so that a client notices a failure even if its connection has not been recorded.
+pub fn protect_new_connections(listener: OwnedFd) -> Result<()> {
+    // A client repeats a request that has not been acknowledged, and the next server's kernel then resets the connection. By
+    // default, the kernel acknowledges the first requests at once.
+    sockopt::set_tcp_quickack(&listener, false)?;
+    // A node that is cut off from the cluster can still get connections, but cannot record them. It removes the address while it
+    // stops the server, and must still be able to tell those clients that their connections are closed.
+    Ok(setsockopt(&listener, IpTransparent, &true)?)
 }
 
 /// Returns a TCP header with the flag ACK, and sequence numbers of zero.
@@ -139,7 +119,7 @@ impl Connections {
     }
 
     pub fn has_listener(&self) -> bool {
-        !peers(self.server, LISTENING).is_empty()
+        !peers(self.server, State::Listening).is_empty()
     }
 
     /// Resets the previous server's connections, and stores the present ones whenever they change.
@@ -160,11 +140,11 @@ impl Connections {
         let store = || {
             let started = Instant::now();
             self.accepted = accepted_count();
-            self.sent = peers(self.server, ESTABLISHED);
+            self.sent = peers(self.server, State::Established);
             self.next_early_scan = Instant::now() + started.elapsed() * SCAN_PAUSE_FACTOR;
             // The watchdog's connections come and go.
             self.sent.retain(|peer| !peer.ip().is_loopback());
-            self.sent.extend(self.inherited.iter().take(CONNECTIONS_MAX - self.sent.len()));
+            self.sent = self.sent.union(&self.inherited).copied().take(CONNECTIONS_MAX).collect();
             let value = self.sent.iter().map(|peer| format!("{peer}\n")).collect::<String>().into();
             let op = MetaOp::Setxattr { ino: self.record, name: XATTR.into(), value, mode: XattrMode::Either };
             (self.sent != self.stored).then_some(op)
@@ -177,29 +157,11 @@ impl Connections {
     fn tickle(&self) -> io::Result<()> {
         let socket = socket(self.server.ip(), SocketType::RAW)?;
         net::bind(&socket, &SocketAddr::new(self.server.ip(), 0))?;
-        for client in self.inherited.difference(&peers(self.server, ESTABLISHED)) {
+        for client in self.inherited.difference(&peers(self.server, State::Established)) {
             let (packet, to) = (tickle_ack(self.server, *client), SocketAddr::new(client.ip(), 0));
             // A client without a route must not keep the others waiting.
             let _ = net::sendto(&socket, &packet, SendFlags::DONTWAIT, &to);
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::net::{TcpListener, TcpStream};
-
-    #[test]
-    fn listeners_and_their_clients_are_found() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = listener.local_addr().unwrap();
-        let before = accepted_count().unwrap();
-        let client = TcpStream::connect(server).unwrap();
-        let _accepted = listener.accept().unwrap();
-        assert!(accepted_count().unwrap() > before);
-        assert_eq!(peers(server, LISTENING).len(), 1);
-        assert_eq!(peers(server, ESTABLISHED), [client.local_addr().unwrap()].into());
     }
 }

@@ -3,7 +3,6 @@
 use super::heartbeats::{Heartbeats, MISSES_MAX};
 use agentd::children::kill_with_parent;
 use anyhow::{Context, Result, bail, ensure};
-use nix::sys::socket::{setsockopt, sockopt::IpTransparent};
 use rustix::net::{getsockname, sockopt};
 use rustix::process::{
     Pid, PidfdFlags, PidfdGetfdFlags, Signal, getpgid, kill_process, kill_process_group, pidfd_getfd, pidfd_open,
@@ -63,11 +62,8 @@ impl Process {
         Ok(pidfd_getfd(process, number, PidfdGetfdFlags::empty())?)
     }
 
-    /// Lets the connections that a server accepts send packets after its address has been removed.
-    ///
-    /// A node that is cut off from the cluster can still get connections, but cannot record them for the next server. It removes
-    /// the address while it stops the server, and those clients would not learn that their connections have been closed.
-    pub fn keep_sending_without_address(&self, address: SocketAddr) -> Result<()> {
+    /// Duplicates the socket on which a server listens.
+    pub fn duplicate_listener(&self, address: SocketAddr) -> Result<OwnedFd> {
         let process = pidfd_open(Pid::from_child(&self.child), PidfdFlags::empty())?;
         let is_socket = |fd: &fs::DirEntry| fs::read_link(fd.path()).is_ok_and(|file| file.is_relative());
         let sockets = fs::read_dir(format!("/proc/{}/fd", self.id()))?.flatten().filter(is_socket);
@@ -75,7 +71,7 @@ impl Process {
             let Ok(socket) = pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) else { continue };
             let local = getsockname(&socket).ok().and_then(|local| SocketAddr::try_from(local).ok());
             if local == Some(address) && sockopt::socket_acceptconn(&socket)? {
-                return Ok(setsockopt(&socket, IpTransparent, &true)?);
+                return Ok(socket);
             }
         }
         bail!("cannot get the listening socket of {}", self.what)

@@ -3,6 +3,7 @@
 mod configuration;
 pub mod passwords;
 
+use super::connections::protect_new_connections;
 use super::probe::Probe;
 use super::sandbox::{self, ROOT};
 use super::target::{Directory, Target};
@@ -180,8 +181,9 @@ impl Samba {
 impl Service for Samba {
     fn poll(&mut self, _: &mut Link, is_listening: bool) -> Result<()> {
         if is_listening && !std::mem::replace(&mut self.has_listened, true) {
-            let warn = |e| tracing::warn!("clients may wait for their own timeout if this node is cut off: {e:#}");
-            self.server.keep_sending_without_address(self.files.share.address).unwrap_or_else(warn);
+            let warn = |e| tracing::warn!("clients may wait for their own timeout if this node fails: {e:#}");
+            let listener = self.server.duplicate_listener(self.files.share.address);
+            listener.and_then(protect_new_connections).unwrap_or_else(warn);
         }
         self.files.password_changes.poll();
         if Instant::now() >= self.next_check {
