@@ -31,11 +31,11 @@ impl Shares {
         self.session_works(session)
     }
 
-    /// The session creates a directory, in whichever share it is.
+    /// The session creates a directory, in whichever share it is. Samba would report an error if that vanished meanwhile.
     fn session_works(&mut self, session: &str) -> Result<()> {
         self.admin(&format!(
-            "{SESSIONS}; send {session} 'mkdir by-{session}'
-             until rmdir office/docs/by-{session} || rmdir office/sales/by-{session}; do
+            "{SESSIONS}; name=by-{session}-$(date +%s%N); send {session} \"mkdir $name\"
+             until test -d office/docs/$name || test -d office/sales/$name; do
                  if grep NT_STATUS /run/{session}.out >&2; then exit 1; fi; sleep 0.1
              done"
         ))
