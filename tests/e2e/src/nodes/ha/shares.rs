@@ -8,6 +8,7 @@ use guest::{Image, Machine, Options, QEMU};
 use serde_json::Value;
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::figure::Pause;
@@ -63,6 +64,8 @@ const NFS_WRITERS: &str = r#"
 const SMB_WRITER: &str = r#"n=1; while seq $n $((n + 20000)) >/mnt/next; do
     if smbclient -s /dev/null //192.168.0.51/docs -U writer%secret-1 -c "put /mnt/next smb-$n"; then
         cut -d' ' -f1 /proc/uptime >>"$0"; n=$((n + 1))
+    else
+        date '+failed at %T.%1N'
     fi; sleep 0.1
 done"#;
 /// Samba starts further processes for these two clients. The argument is again a log of successes.
@@ -89,6 +92,30 @@ while True:
         sys.exit('got the lock')
     except BlockingIOError:
         time.sleep(0.02)"#;
+
+/// A client that waits for a reply sends nothing, so only a server can tell it about a failure.
+struct SilentClient {
+    port: u16,
+    /// Returns how and when the connection has ended.
+    reader: JoinHandle<(Result<usize, ErrorKind>, Instant)>,
+}
+
+impl SilentClient {
+    fn connect(fx: &Fixture) -> Result<SilentClient> {
+        let mut stream = fx.hosts.bridge().run_in_network(|| Ok(TcpStream::connect((SMB_ADDRESS, 445))?))?;
+        stream.set_read_timeout(Some(TIMEOUT + OUTAGE.limit()))?;
+        let port = stream.local_addr()?.port();
+        let read = move || (stream.read(&mut [0]).map_err(|e| e.kind()), Instant::now());
+        Ok(SilentClient { port, reader: std::thread::spawn(read) })
+    }
+
+    fn expect_reset(self, figure: &str, failed: Instant) -> Result<()> {
+        let (end, ended) = self.reader.join().ok().context("the reader has panicked")?;
+        ensure!(matches!(end, Ok(0) | Err(ErrorKind::ConnectionReset)), "a silent connection was not reset: {end:?}");
+        ensure!(ended >= failed, "a silent connection was closed before the fault");
+        Ok(OUTAGE.check(figure, ended - failed)?)
+    }
+}
 
 struct Test {
     guest: Machine,
@@ -206,23 +233,26 @@ impl Test {
         if self.host_of(1, "docs")? != host {
             self.fx.run(1, &format!("ha move docs host{host}"))?;
         }
-        // A client that waits for a reply sends nothing, so only the next server can tell it about the failure.
-        let mut silent = self.fx.hosts.bridge().run_in_network(|| Ok(TcpStream::connect((SMB_ADDRESS, 445))?))?;
-        silent.set_read_timeout(Some(OUTAGE.limit()))?;
+        let silent = SilentClient::connect(&self.fx)?;
         std::thread::sleep(Duration::from_secs(4));
         let before = self.wait_for_writes()?.map(|times| times.len());
         let mounts = "$(grep -l 'pstorage-share/file[s]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
+        let failed = Instant::now();
         match fault {
-            Fault::PowerCut => self.fx.hosts.power_cut(host)?,
+            Fault::PowerCut => {
+                // The bridge drops only the packets of the host's own address, and the kernel would close the shares' connections.
+                self.fx.sh(host, "tc qdisc add dev eth0 root pfifo limit 0")?;
+                self.fx.hosts.power_cut(host)?;
+            }
             Fault::Partition => self.fx.hosts.isolate(host)?,
             Fault::Move => _ = self.fx.run(other, &format!("ha node standby host{host}"))?,
             Fault::ServerCrash => _ = self.fx.sh(host, "kill -9 $(pidof ganesha.nfsd smbd)")?,
             Fault::MountCrash => _ = self.fx.sh(host, &format!("kill -9 {mounts}"))?,
         }
-        let failed = Instant::now();
-        let end = silent.read(&mut [0]).map_err(|e| e.kind());
-        ensure!(matches!(end, Ok(0) | Err(ErrorKind::ConnectionReset)), "a silent connection was not reset: {end:?}");
-        OUTAGE.check("reset of a silent SMB connection", failed.elapsed())?;
+        if fault == Fault::Partition {
+            self.expect_reset_of_unrecorded_connection(host, failed)?;
+        }
+        silent.expect_reset(&format!("reset of a silent SMB connection after {fault:?}"), failed)?;
         self.wait_for_writes()?;
         wait_until("the end of the grace period", TIMEOUT, || {
             self.fx.run(other, "share list").is_ok_and(|list| !list.contains("grace"))
@@ -239,6 +269,22 @@ impl Test {
         self.recover(fault, host, other)?;
         let pauses = |writer: usize| writes[writer][before[writer] - 1..].windows(2).map(|pair| pair[1] - pair[0]);
         Ok([0, 1, 2].map(|writer| pauses(writer).fold(0.0, f64::max)))
+    }
+
+    /// Clients still reach a host that is cut off from the cluster, but it cannot record them for the next server.
+    fn expect_reset_of_unrecorded_connection(&mut self, host: usize, failed: Instant) -> Result<()> {
+        let is_on_host = |late: &SilentClient, fx: &mut Fixture| {
+            fx.sh(host, &format!("ss -Htn 'dport = :{}' | grep .", late.port)).is_ok()
+        };
+        match SilentClient::connect(&self.fx) {
+            Ok(late) if late.reader.is_finished() || is_on_host(&late, &mut self.fx) => {
+                late.expect_reset("reset of an SMB connection to a host that is cut off", failed)
+            }
+            _ => {
+                println!("the host gave up the share's address before a client could connect");
+                Ok(())
+            }
+        }
     }
 
     fn recover(&mut self, fault: Fault, host: usize, other: usize) -> Result<()> {
