@@ -93,7 +93,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("posix-writeback", "posix --options metadata=writeback")
         .short("posix --only pjdfstest,fsx --rounds 5 --options metadata=writeback"),
     e2e("share-failover", "share-failover").light().measures(),
-    ignored("share-hangs", "e2e", "nodes", "shares::").light(),
+    ignored("share-hangs", "e2e", "nodes", "shares::a_server").light(),
     e2e("shared-access", "shared-access").short("shared-access --rounds 50").measures(),
     e2e("shared-access-writeback", "shared-access --options metadata=writeback")
         .short("shared-access --rounds 50 --options metadata=writeback")
@@ -101,6 +101,7 @@ pub const SOAKS: &[Soak] = &[
     e2e("shared-access-uncached", "shared-access --options cache=none --only cells,records")
         .short("shared-access --rounds 50 --options cache=none --only cells,records")
         .measures(),
+    ignored("smbtorture", "e2e", "nodes", "shares::torture::").requires("PSTORAGE_SMBTORTURE"),
     e2e("transfer-resume", "transfer-resume").short("transfer-resume --rounds 3").light(),
     e2e("tree-copy", "tree-copy").short("tree-copy --only /usr/share/perl").light(),
     e2e("virtualization", "virtualization").measures(),

@@ -22,7 +22,7 @@ const GROUP_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Starts a second Samba on `$files`, with a copy of the share's configuration and accounts.
 const START_REFERENCE: &str = r#"
-    share=/proc/$(pgrep -ox smbd)/root/run/pstorage-share; own=/run/reference
+    share=/proc/$(pgrep -ox smbd)/root; share=$share/run/pstorage-share; own=/run/reference
     mkdir -p $own/private $own/lock $own/state $own/cache $own/files; mkdir -m 777 $files; mount --bind $files $own/files
     cp $share/passwd $share/group $own; cp $share/private/smbpasswd $own/private
     sed "s#/run/pstorage-share#$own#; s/ glusterfs_fuse//; s/192.168.0.51/192.168.0.1/" $share/smb.conf >$own/smb.conf
