@@ -11,6 +11,7 @@ use crate::users::Users;
 use crate::{Cluster, PasswordFailure, lock};
 use input::address::Address;
 use manage::access::{Rights, Scope};
+use overview::pods::Platform;
 use serde::Deserialize;
 use std::collections::VecDeque;
 use std::fmt;
@@ -144,7 +145,7 @@ impl Access {
     }
 
     pub fn is_login_possible(&self, request: &Request) -> bool {
-        require_private(request, self.has_tls_proxy).is_ok()
+        require_private(request, self.has_tls_proxy, self.cluster.platform).is_ok()
     }
 
     /// Returns `None` for a request without credentials. Invalid ones are an error even where none are needed.
@@ -154,7 +155,7 @@ impl Access {
 
     /// `hash` is a [`credential`], which may be that of an earlier request.
     pub fn user_with(&self, hash: &str, request: &Request) -> Result<User, Failure> {
-        require_private(request, self.has_tls_proxy)?;
+        require_private(request, self.has_tls_proxy, self.cluster.platform)?;
         let is_current = |session: &&Session| session.hash == hash && session.started.elapsed() < SESSION_LIFETIME;
         let session = lock(&self.sessions).iter().find(is_current).map(|session| session.user.clone());
         let user = match session {
@@ -223,7 +224,7 @@ impl Access {
 
     /// Returns the secret of a new session.
     pub fn log_in(&self, request: &Request) -> Result<(String, User), Failure> {
-        require_private(request, self.has_tls_proxy)?;
+        require_private(request, self.has_tls_proxy, self.cluster.platform)?;
         let (credentials, from) = (request.json::<Credentials>()?, request.peer.ip);
         lock(&self.attempts).try_login(host::clock::now(), from, credentials.user.as_deref()).map_err(|wait| {
             let seconds = wait.as_millis().div_ceil(1000);
@@ -308,10 +309,12 @@ fn is_diagnostic(request: &Request) -> bool {
 }
 
 /// A client that forges the proxy's header exposes only its own credentials.
-fn require_private(request: &Request, has_tls_proxy: bool) -> Result<(), Failure> {
-    let message = match overview::pods::is_in_pod() {
-        true => "logins need TLS; set `dashboard.tlsSecret` or `dashboard.ingress`, or use `kubectl port-forward`",
-        false => "logins from other hosts need TLS; run `pstorage web expose`, or use an SSH tunnel",
+fn require_private(request: &Request, has_tls_proxy: bool, platform: Platform) -> Result<(), Failure> {
+    let message = match platform {
+        Platform::Pod => {
+            "logins need TLS; set `dashboard.tlsSecret` or `dashboard.ingress`, or use `kubectl port-forward`"
+        }
+        Platform::Host => "logins from other hosts need TLS; run `pstorage web expose`, or use an SSH tunnel",
     };
     let is_proxied_tls = has_tls_proxy && request.header("x-forwarded-proto") == Some("https");
     if request.peer.is_private || is_proxied_tls { Ok(()) } else { Err(Failure::new(403, message)) }
@@ -364,13 +367,15 @@ mod tests {
         assert!(local(&["Host: localhost:2520"]) && local(&["Host: [::1]:2520"]) && local(&["Host: 127.1.2.3"]));
         assert!(!local(&["Host: rebound.example"]) && !local(&["Host: localhost", "X-Forwarded-For: 192.0.2.1"]));
         let remote = request(Peer { ip: [192, 0, 2, 1].into(), is_private: false }, "GET /", &["Host: localhost"], "");
-        assert!(!is_local(&remote) && require_private(&remote, false).unwrap_err().status == 403);
+        assert!(!is_local(&remote) && require_private(&remote, false, Platform::Host).unwrap_err().status == 403);
     }
 
     #[test]
     fn a_proxy_vouches_for_tls_only_if_it_is_configured() {
         let proxy = Peer { ip: [192, 0, 2, 1].into(), is_private: false };
-        let passes = |header, has_proxy| require_private(&request(proxy, "GET /", &[header], ""), has_proxy).is_ok();
+        let passes = |header, has_proxy| {
+            require_private(&request(proxy, "GET /", &[header], ""), has_proxy, Platform::Host).is_ok()
+        };
         assert!(passes("X-Forwarded-Proto: https", true));
         assert!(!passes("X-Forwarded-Proto: https", false));
         assert!(!passes("X-Forwarded-Proto: http", true));

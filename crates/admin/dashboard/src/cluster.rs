@@ -3,6 +3,7 @@
 use crate::audience::Audience;
 use crate::history::Measurement;
 use anyhow::Result;
+use overview::pods::Platform;
 use overview::{Verdict, metrics, page, status};
 use serde_json::Value;
 use session::cluster::ClusterSpec;
@@ -26,12 +27,13 @@ pub struct Cluster {
     name: String,
     monitor: Mutex<Monitor>,
     is_password: PasswordCheck,
+    pub(crate) platform: Platform,
 }
 
 impl Cluster {
     pub fn open(at: &ClusterSpec, is_password: PasswordCheck) -> Result<Cluster> {
         let (name, monitor) = (at.name()?.into(), Mutex::new(Monitor::open_even_if_down(at)?));
-        Ok(Cluster { at: at.clone(), name, monitor, is_password })
+        Ok(Cluster { at: at.clone(), name, monitor, is_password, platform: Platform::of_this_process() })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -41,13 +43,18 @@ impl Cluster {
     /// Polls the cluster. It returns within seconds even if the cluster is down.
     pub(crate) fn observe(&self) -> Arc<Observation> {
         let result = self.monitor.lock().unwrap_or_else(PoisonError::into_inner).poll_with_space();
-        Arc::new(Observation { name: self.name.clone(), is_encrypted: self.password_id().is_some(), result })
+        Arc::new(Observation {
+            name: self.name.clone(),
+            is_encrypted: self.password_id().is_some(),
+            platform: self.platform,
+            result,
+        })
     }
 
     /// Polls only the servers and their load, so its cost does not grow with the volumes.
     pub(crate) fn observe_servers(&self) -> Observation {
         let result = self.monitor.lock().unwrap_or_else(PoisonError::into_inner).poll();
-        Observation { name: self.name.clone(), is_encrypted: false, result }
+        Observation { name: self.name.clone(), is_encrypted: false, platform: self.platform, result }
     }
 
     pub(crate) fn management(&self) -> manage::Cluster {
@@ -72,6 +79,7 @@ impl Cluster {
 pub(crate) struct Observation {
     name: String,
     is_encrypted: bool,
+    platform: Platform,
     result: Result<Snapshot>,
 }
 
@@ -82,6 +90,10 @@ impl Observation {
             Ok(snapshot) => Err(NoQuorum::from_snapshot(&self.name, snapshot)),
             Err(e) => Err(NoQuorum::all_down(&self.name, find::unreachable_addresses(e))),
         }
+    }
+
+    fn verdict(&self, snapshot: &Snapshot) -> Verdict {
+        status::evaluate(&self.name, snapshot).on(self.platform)
     }
 
     fn snapshot(&self) -> Result<&Snapshot, String> {
@@ -96,8 +108,12 @@ impl Observation {
     /// The output of `status --json`.
     pub(crate) fn status(&self, audience: Audience) -> Value {
         let mut status = match self.current() {
-            Ok(snapshot) => status::to_json(snapshot, &status::evaluate(&self.name, snapshot), self.is_encrypted),
-            Err(outage) => status::outage_json(&outage, &self.snapshot().err().unwrap_or_else(|| outage.to_string())),
+            Ok(snapshot) => status::to_json(snapshot, &self.verdict(snapshot), self.is_encrypted),
+            Err(outage) => status::outage_json(
+                &outage,
+                &self.snapshot().err().unwrap_or_else(|| outage.to_string()),
+                self.platform,
+            ),
         };
         if let Some(Value::Array(events)) = status.pointer_mut("/report/events") {
             events.retain(|event| event["kind"].as_str().is_some_and(|kind| audience.sees(kind)));
@@ -109,10 +125,12 @@ impl Observation {
     pub(crate) fn causes(&self, host: &str) -> (notification::Status, &'static str) {
         match self.current() {
             Ok(snapshot) => {
-                let verdict = status::evaluate(&self.name, snapshot);
+                let verdict = self.verdict(snapshot);
                 (overview::causes::of_cluster(snapshot, &verdict, host), verdict.level().name())
             }
-            Err(outage) => (overview::causes::of_outage(&outage, host), overview::Level::Critical.name()),
+            Err(outage) => {
+                (overview::causes::of_outage(&outage, host, self.platform), overview::Level::Critical.name())
+            }
         }
     }
 
@@ -126,7 +144,7 @@ impl Observation {
     /// A summary for browsers without JavaScript. The error is HTML too.
     pub(crate) fn html(&self, audience: Audience) -> Result<String, String> {
         self.snapshot()
-            .map(|snapshot| page::html(&self.name, snapshot, |kind| audience.sees(kind)))
+            .map(|snapshot| page::html(&self.name, snapshot, self.platform, |kind| audience.sees(kind)))
             .map_err(|why| escape::markup(&why))
     }
 
@@ -164,7 +182,12 @@ mod tests {
 
     #[test]
     fn each_form_has_its_content() {
-        let mut poll = Observation { name: "mycl".into(), is_encrypted: false, result: Err(anyhow::anyhow!("<down>")) };
+        let mut poll = Observation {
+            name: "mycl".into(),
+            is_encrypted: false,
+            platform: Platform::Host,
+            result: Err(anyhow::anyhow!("<down>")),
+        };
         assert_eq!(poll.html(Audience::Full), Err("&lt;down&gt;".into()));
         assert!(poll.metrics().contains("pstorage_answers{cluster=\"mycl\"} 0\n") && poll.measurement().is_none());
         assert_eq!(poll.status(Audience::Full)["level"], "critical");

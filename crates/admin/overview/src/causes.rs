@@ -1,5 +1,6 @@
 //! Turns the warnings of `status` into the causes that notifications report.
 
+use crate::pods::Platform;
 use crate::verdict::Availability;
 use crate::{Verdict, Warning};
 use notification::{Cause, Finding, Level, Status};
@@ -30,9 +31,13 @@ pub fn of_cluster(snapshot: &Snapshot, verdict: &Verdict, host: &str) -> Status 
 }
 
 /// An outage is one cause, although its warnings change as servers come and go. The host may only be cut off from the others.
-pub fn of_outage(outage: &NoQuorum, host: &str) -> Status {
+pub fn of_outage(outage: &NoQuorum, host: &str, platform: Platform) -> Status {
     let message = format!("host {host} reaches no metadata leader ({}), so its operations wait", outage.cause());
-    let advice = outage.steps().first().map(|step| format!("Next step: {}", step.text));
+    let advice = match platform {
+        Platform::Host => outage.steps().first().map(|step| step.text.clone()),
+        Platform::Pod => Verdict::of_outage(outage).on(platform).warnings.first().map(Warning::message),
+    };
+    let advice = advice.map(|text| format!("Next step: {text}"));
     Status::Outage {
         cause: Cause::new(WarningCode::NoQuorum.name(), host, Level::Critical, &message, advice.as_deref()),
         responding: outage.members.iter().filter(|member| member.alive).filter_map(|member| member.id).collect(),

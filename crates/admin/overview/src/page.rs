@@ -1,6 +1,7 @@
 //! Renders the summary that browsers without JavaScript show instead of the dashboard.
 
 use crate::native_snapshots::NativeSnapshots;
+use crate::pods::Platform;
 use crate::stores::Stores;
 use crate::view::{self, LowSpaceThreshold};
 use crate::{nodes, resources, risks, status, volumes};
@@ -11,10 +12,12 @@ use terminal::table::Table;
 use terminal::units;
 
 /// `is_shown` selects the events by their kind.
-pub fn html(name: &str, snapshot: &Snapshot, is_shown: impl Fn(&str) -> bool) -> String {
+pub fn html(name: &str, snapshot: &Snapshot, platform: Platform, is_shown: impl Fn(&str) -> bool) -> String {
     let r = &*snapshot.report;
     let mut out = format!("<h1>{}</h1>", markup(name));
-    for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
+    for line in
+        view::summary(name, snapshot, LowSpaceThreshold::default(), platform).iter().chain(&view::verbose_summary(r))
+    {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }
     if let Some(all) = &snapshot.risks {
@@ -24,7 +27,7 @@ pub fn html(name: &str, snapshot: &Snapshot, is_shown: impl Fn(&str) -> bool) ->
         let _ = write!(out, "<div>Site {}</div>", markup(&line));
     }
     if r.current {
-        for warning in status::evaluate(name, snapshot).lines() {
+        for warning in status::evaluate(name, snapshot).on(platform).lines() {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
         }
     }

@@ -1,7 +1,6 @@
 //! The remedies for a cluster that runs in Kubernetes, where nodes join by themselves and the chart's values name the disks.
 
-use crate::{Step, Warning};
-use std::sync::LazyLock;
+use crate::{Step, Verdict, Warning};
 use warning_codes::WarningCode;
 
 const SEE_PODS: &str = "`kubectl get pods -A -o wide -l app.kubernetes.io/component=storage` shows the storage pods, whose logs say \
@@ -10,11 +9,22 @@ const ADD_NODE: &str = "add a node that `storage.nodeSelector` admits, which joi
 const NAME_DISK: &str = "name a further disk in `storage.disks` or `storage.nodeDisks`, and run `helm upgrade`";
 const LOST_QUORUM: &str = "only if those nodes are lost for good: follow \"Working on stopped servers\" in the guide \"Storage \
                            inside Kubernetes\". If their pods are only missing, undo the last change of the chart's values";
+const AUTH_FAILED: &str = "authentication fails between this pod and the metadata servers: compare the nodes' clocks. If they \
+                           agree, the node whose key is outdated joins again by itself";
 
-/// Whether this process runs in a pod of the chart `pstorage`.
-pub fn is_in_pod() -> bool {
-    static IS_IN_POD: LazyLock<bool> = LazyLock::new(|| std::env::var_os("PSTORAGE_HELM_RELEASE").is_some());
-    *IS_IN_POD
+/// Where the reader of a remedy runs commands.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Platform {
+    Host,
+    /// A pod of the chart `pstorage`.
+    Pod,
+}
+
+impl Platform {
+    /// Reads the environment, so only a command or a server calls this, and passes the result on.
+    pub fn of_this_process() -> Platform {
+        if std::env::var_os("PSTORAGE_HELM_RELEASE").is_some() { Platform::Pod } else { Platform::Host }
+    }
 }
 
 /// Returns `None` for a step that is the same as on a host.
@@ -47,15 +57,25 @@ fn describe(step: &Step) -> Option<String> {
 }
 
 fn reword(warning: &mut Warning) {
-    if warning.code == WarningCode::LostQuorum {
-        warning.reword_finding(LOST_QUORUM);
+    // The warnings about an outage have their remedy in the finding.
+    let is_outage = warning.remedy().is_none();
+    match warning.code {
+        WarningCode::LostQuorum => warning.reword_finding(LOST_QUORUM),
+        WarningCode::AuthFailed => warning.reword_finding(AUTH_FAILED),
+        WarningCode::NoQuorum | WarningCode::MdsUnreachable if is_outage => warning
+            .reword_finding(&format!("metadata servers are not responding: start the nodes that are down. {SEE_PODS}")),
+        _ => {}
     }
     warning.reword_steps(describe);
 }
 
-pub(crate) fn adapt(warnings: &mut [Warning]) {
-    if is_in_pod() {
-        warnings.iter_mut().for_each(reword);
+impl Verdict {
+    /// Replaces the remedies that do not work on this platform.
+    pub fn on(mut self, platform: Platform) -> Verdict {
+        if platform == Platform::Pod {
+            self.warnings.iter_mut().for_each(reword);
+        }
+        self
     }
 }
 
@@ -63,6 +83,15 @@ pub(crate) fn adapt(warnings: &mut [Warning]) {
 mod tests {
     use super::*;
     use crate::step::Remedy;
+
+    #[test]
+    fn an_outage_has_the_remedies_of_its_platform() {
+        let addresses = ["10.0.0.1:2510".parse().unwrap()];
+        let down = session::quorum::NoQuorum::all_down("c", &addresses);
+        let text = |platform| Verdict::of_outage(&down).on(platform).lines().join("\n");
+        assert!(text(Platform::Host).contains("pstorage service"));
+        assert!(text(Platform::Pod).contains("kubectl get pods") && !text(Platform::Pod).contains("pstorage service"));
+    }
 
     #[test]
     fn a_pod_is_not_told_to_run_the_commands_of_a_host() {

@@ -23,7 +23,7 @@ fn authentication_failures() {
     let mut outage = NoQuorum::all_down("c", &[]);
     outage.auth_failures.push(AuthFailure { addr: "10.0.0.1:2511".into(), reason: "expired".into() });
     let expected = json!([{ "addr": "10.0.0.1:2511", "reason": "expired" }]);
-    assert_eq!(status::outage_json(&outage, "")["auth_failures"], expected);
+    assert_eq!(status::outage_json(&outage, "", crate::pods::Platform::Host)["auth_failures"], expected);
 }
 
 #[test]

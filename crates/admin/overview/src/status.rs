@@ -3,6 +3,7 @@
 use crate::advice::Advice;
 use crate::encryption::DiskEncryption;
 use crate::native_snapshots::NativeSnapshots;
+use crate::pods::Platform;
 use crate::retained::Retained;
 use crate::servers::{evaluate_servers, full_servers};
 use crate::sites::Sites;
@@ -14,7 +15,7 @@ use session::monitor::Snapshot;
 use session::quorum::NoQuorum;
 use terminal::compat;
 
-/// Outside a pod, the result depends only on the arguments, so the simulator can check it against what really happens.
+/// The result depends only on the arguments, so the simulator can check it against what really happens.
 pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     let advice = Advice { cluster: name, snapshot };
     let mut verdict = evaluate_servers(advice);
@@ -49,7 +50,6 @@ pub fn evaluate(name: &str, snapshot: &Snapshot) -> Verdict {
     crate::native_snapshots::explain_low_space(advice, &mut verdict);
     crate::warning::fold(&mut verdict.warnings);
     crate::affected::add_volumes(snapshot, &mut verdict.warnings);
-    crate::pods::adapt(&mut verdict.warnings);
     verdict
 }
 
@@ -82,8 +82,8 @@ pub fn to_json(snapshot: &Snapshot, v: &Verdict, sealed: bool) -> Value {
 }
 
 /// The same without a leader.
-pub fn outage_json(outage: &NoQuorum, error: &str) -> Value {
-    let mut out = Verdict::of_outage(outage).to_json();
+pub fn outage_json(outage: &NoQuorum, error: &str, platform: Platform) -> Value {
+    let mut out = Verdict::of_outage(outage).on(platform).to_json();
     out["quorum"] = json!(false);
     out["mds"] = json!(outage.members);
     out["auth_failures"] = json!(outage.auth_failures);

@@ -1,6 +1,7 @@
 //! A full-screen, periodically refreshed view of the cluster. `Screen` holds the display logic and depends on
 //! neither a terminal nor a cluster.
 
+use crate::pods::Platform;
 use crate::stat::DisplayOptions;
 use crate::view;
 use crate::volume_status::{TOP_COLUMNS, top_table};
@@ -161,7 +162,7 @@ impl Screen {
                 if self.last_error.is_some() { "unknown: no metadata server is responding" } else { "connecting" };
             return vec![format!("Cluster '{}': {state}", self.name)];
         };
-        let mut lines = view::summary(&self.name, snapshot, self.options.low_space);
+        let mut lines = view::summary(&self.name, snapshot, self.options.low_space, Platform::of_this_process());
         if self.verbose {
             lines.extend(view::verbose_summary(&snapshot.report));
         }

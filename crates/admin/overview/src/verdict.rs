@@ -117,7 +117,6 @@ impl Verdict {
             warnings = warnings.into_iter().map(|warning| warning.about([Part::Quorum])).collect();
             warning::fold(&mut warnings);
         }
-        crate::pods::adapt(&mut warnings);
         Verdict { safe, available: Availability::No(outage.cause()), warnings, healthy: false }
     }
     pub fn level(&self) -> Level {

@@ -1,5 +1,6 @@
 //! The summary lines and tables shared by `stat`, `top` and `web`.
 
+use crate::pods::Platform;
 use crate::servers::reports_no_space;
 use crate::status::evaluate;
 use crate::volumes::Totals;
@@ -55,13 +56,13 @@ pub fn healthy_chunks(r: &ClusterReport) -> u64 {
 }
 
 /// Returns the summary lines shown above the tables.
-pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) -> Vec<String> {
+pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold, platform: Platform) -> Vec<String> {
     let r = &*snapshot.report;
     if !r.current {
         let outage = NoQuorum::from_snapshot(name, snapshot);
         return [format!("Cluster '{name}': unknown: {}", outage.cause())]
             .into_iter()
-            .chain(crate::Verdict::of_outage(&outage).lines())
+            .chain(crate::Verdict::of_outage(&outage).on(platform).lines())
             .collect();
     }
     let space = crate::space::capacity(snapshot);
@@ -285,6 +286,7 @@ mod tests {
                 "x",
                 &Snapshot { report: Box::new(r.clone()), health, ..Snapshot::default() },
                 LowSpaceThreshold::default(),
+                Platform::Host,
             )
         };
         let first = |r: &ClusterReport| lines(r, 0, 0)[0].clone();

@@ -3,6 +3,7 @@
 use crate::defaults;
 use anyhow::{Result, anyhow, bail};
 use input::duration::{self, MILLISECOND};
+use overview::pods::Platform;
 use overview::stat::{DisplayOptions, table_lines, xml};
 use overview::view::{self, CLIENTS, CS, LowSpaceThreshold, MDS};
 use session::cluster::ClusterSpec;
@@ -115,7 +116,7 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
         return Ok(());
     }
     let tables = shape.tables(r);
-    let mut lines = view::summary(name, &snapshot, shape.low_space);
+    let mut lines = view::summary(name, &snapshot, shape.low_space, Platform::of_this_process());
     if a.verbose {
         lines.extend(view::verbose_summary(r));
     }

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use overview::native_snapshots::NativeSnapshots;
+use overview::pods::Platform;
 use overview::retained::Retained;
 use overview::status::{evaluate, outage_json, to_json};
 use overview::stores::Stores;
@@ -89,7 +90,7 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
         }
         None => {}
     })?;
-    let mut v = evaluate(name, &snapshot);
+    let mut v = evaluate(name, &snapshot).on(Platform::of_this_process());
     if breakdown::lacks_space(&v) {
         let measured = manage::Cluster::new(at.clone()).with_timeout(MEASURING_TIMEOUT).space("/", 1).ok();
         breakdown::start_advice_with(name, measured.as_ref().and_then(|all| all.parts.first()), &mut v);
@@ -103,13 +104,14 @@ pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
 }
 
 fn print_outage(name: &str, outage: &NoQuorum, error: &anyhow::Error, as_json: bool) {
+    let platform = Platform::of_this_process();
     if as_json {
-        let mut json = outage_json(outage, &format!("{error:#}"));
+        let mut json = outage_json(outage, &format!("{error:#}"), platform);
         json["error"]["cause"] = crate::invocation::cause_of(error).name().into();
         return println!("{json}");
     }
     println!("cluster {name}");
-    print_verdict(&Verdict::of_outage(outage));
+    print_verdict(&Verdict::of_outage(outage).on(platform));
     println!("\n  MDS  address                state");
     for m in &outage.members {
         let id = m.id.map_or("?".into(), |id| id.to_string());

@@ -64,7 +64,7 @@ fn all_forms_show_the_space_that_the_smallest_host_allows() {
     let line =
         "40.0 GiB of 100.0 GiB used (40 %), 60.0 GiB free; 150.0 GiB provisioned (150 %); guest reserve 10.0 GiB";
     assert_eq!(usage_line(&s).unwrap(), line);
-    let stat = crate::view::summary("x", &s, Default::default());
+    let stat = crate::view::summary("x", &s, Default::default(), crate::pods::Platform::Host);
     assert!(
         stat[1].contains("allocatable 60.0 GiB of 100.0 GiB") && stat.contains(&format!("Data: {line}")),
         "{stat:#?}"

@@ -130,7 +130,7 @@ fn all_views_agree_that_a_host_is_down_before_its_node_has_failed() {
     let s = with_dead_host(3);
     assert_eq!(crate::hosts::hosts_of(&s)[2].state(), manage::hosts::HostState::Down);
     assert!(nodes::summary(s.nodes.as_ref().unwrap()).starts_with("3 online (1 not responding)"));
-    assert!(crate::view::summary("x", &s, Default::default())[0].contains("host h3 is down"));
+    assert!(crate::view::summary("x", &s, Default::default(), Platform::Host)[0].contains("host h3 is down"));
     let metrics = crate::metrics::text("x", &evaluate("x", &s), Some(&s));
     assert!(metrics.contains("pstorage_host_up{cluster=\"x\",host=\"h3\",role=\"storage\"} 0"), "{metrics}");
 }
