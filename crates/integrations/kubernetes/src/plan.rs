@@ -2,6 +2,7 @@
 
 pub mod backups;
 pub mod drains;
+pub mod hold;
 pub mod initialization;
 pub mod maintenance;
 pub mod placement;

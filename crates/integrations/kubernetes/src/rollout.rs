@@ -4,6 +4,7 @@
 
 use crate::objects::{ALLOW_DRAIN, DaemonSet, Node, Pod, STOP_SERVERS};
 use crate::operator::{hosts_in_automatic_maintenance, hosts_on, protected_nodes};
+use crate::plan::hold::{Finding, Wait};
 use crate::plan::successor::{defect, goes_first};
 use crate::pod::Context;
 use crate::release::{DAEMON_SETS, PODS, Release};
@@ -13,11 +14,7 @@ use kube_api::Unreachable;
 use manage::hosts::HostState;
 use std::time::{Duration, Instant};
 
-/// The chart gives the pod an hour to stop.
-const WAIT_MAX: Duration = Duration::from_secs(55 * 60);
 const INTERVAL: Duration = Duration::from_secs(5);
-/// A pod does not give up because of one election, or one request that has timed out.
-const FAILURES_MAX: u32 = 3;
 const POD_GENERATION: &str = "pod-template-generation";
 const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 
@@ -25,42 +22,48 @@ const SET_GENERATION: &str = "deprecated.daemonset.template.generation";
 enum Hold {
     /// No successor would serve this node's data.
     Defect(String),
+    /// A tool has deleted the pod before the guard has allowed the drain, and the node's taint keeps a successor away.
+    Drain,
     /// The storage cannot spare this node now.
     Obstacle(String),
 }
 
 /// Does not wait if only this pod or the whole release is deleted, or if the storage is unavailable anyway.
 pub fn wait_until_safe(cx: &Context, release: &mut Release) {
-    let (started, since, mut failures) = (Instant::now(), session::keys::unix_time(), 0);
-    let (node, mut has_had_defect) = (&cx.node, false);
-    while started.elapsed() < WAIT_MAX {
-        match find_hold(cx, release, has_had_defect) {
+    let (started, since, node) = (Instant::now(), session::keys::unix_time(), &cx.node);
+    let mut wait = Wait::default();
+    loop {
+        let finding = match find_hold(cx, release, wait.has_lacked_successor()) {
             Ok(Some(Hold::Defect(defect))) => {
-                (failures, has_had_defect) = (0, true);
                 let message = format!(
-                    "This node's storage pod has been deleted, and keeps running for up to an hour, because {defect}. To stop its \
-                     servers now, run `kubectl annotate node {node} {STOP_SERVERS}=true`."
+                    "This node's storage pod has been deleted, but keeps running, because {defect}. It would not survive a reboot. \
+                     To stop its servers now, run `kubectl annotate node {node} {STOP_SERVERS}=true`."
                 );
                 release.warn_since(since, node, "UpgradeRefused", &message);
+                Finding::NoSuccessor
             }
+            // The guard's event says why the drain waits.
+            Ok(Some(Hold::Drain)) => Finding::NoSuccessor,
             Ok(Some(Hold::Obstacle(obstacle))) => {
-                failures = 0;
                 let message = format!(
                     "The replacement of this node's storage pod waits for up to an hour, because {obstacle}. See `pstorage status`. To \
                      accept a pause of the storage, run `kubectl annotate node {node} {ALLOW_DRAIN}=true`."
                 );
                 release.warn_since(since, node, "UpgradeDelayed", &message);
+                Finding::Obstacle
             }
-            // All pods may be waiting, and would then stop together.
-            Err(e) if has_had_defect && (e.is::<Unreachable>() || e.is::<manage::Error>()) => {}
-            Err(_) if failures < FAILURES_MAX => failures += 1,
-            Ok(None) | Err(_) => return,
+            Ok(None) => Finding::MayStop,
+            Err(e) if e.is::<Unreachable>() || e.is::<manage::Error>() => Finding::NoAnswer,
+            Err(_) => Finding::Refusal,
+        };
+        if !wait.step(finding, started.elapsed()) {
+            return;
         }
         std::thread::sleep(INTERVAL);
     }
 }
 
-fn find_hold(cx: &Context, release: &Release, has_had_defect: bool) -> Result<Option<Hold>> {
+fn find_hold(cx: &Context, release: &Release, has_lacked_successor: bool) -> Result<Option<Hold>> {
     if !cx.health.get().is_ready {
         return Ok(None);
     }
@@ -73,8 +76,12 @@ fn find_hold(cx: &Context, release: &Release, has_had_defect: bool) -> Result<Op
     if let Some(defect) = defect(&own.spec, set.template(), &node, &disks) {
         return Ok(Some(Hold::Defect(defect)));
     }
+    // Without a defect, only a node that is being drained can be excluded.
+    if set.template().placement.exclusion(&node).is_some() && !protected_nodes(release, &[&cx.node])?.is_empty() {
+        return Ok(Some(Hold::Drain));
+    }
     let is_outdated = own.metadata.labels.get(POD_GENERATION) != set.metadata.annotations.get(SET_GENERATION);
-    if !(is_outdated || has_had_defect) || node.metadata.has_flag(ALLOW_DRAIN) {
+    if !(is_outdated || has_lacked_successor) || node.metadata.has_flag(ALLOW_DRAIN) {
         return Ok(None);
     }
     Ok(find_obstacle(cx, release, &set)?.map(Hold::Obstacle))

@@ -38,8 +38,8 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       # The pause process then reaps the servers that have exited.
       shareProcessNamespace: true
-      # A pod stops within seconds, except that a rollout waits while a degraded cluster needs this node.
-      terminationGracePeriodSeconds: 3600
+      # A pod stops within seconds, unless the storage needs it. One that would have no successor waits until the values are corrected.
+      terminationGracePeriodSeconds: 31536000
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
       {{- include "pstorage.placement" (dict "nodeSelector" $storage.nodeSelector "affinity" $storage.affinity "tolerations" $tolerations) | nindent 6 }}
