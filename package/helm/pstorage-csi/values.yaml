@@ -22,7 +22,7 @@ backupTargetsSecret: ""
 # Provide ReadWriteMany file systems. Both keys then need `--directories '/kubernetes/PREFIX-*'`.
 directories: false
 # Move the pods of a node whose kubelet has been silent for this long, if the storage cannot reach it either. For that, the
-# controller may delete any pod and change the status of nodes. An empty value disables it.
+# controller may delete any pod or VolumeAttachment, and change the status of nodes. An empty value disables it.
 failover: 25s
 # Needs the VolumeGroupSnapshot CRDs, and a snapshot controller with that feature.
 groupSnapshots: false

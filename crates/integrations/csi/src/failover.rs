@@ -4,6 +4,8 @@
 //! elsewhere. A wrong verdict therefore restarts a pod, and cannot give a volume two writers. Several controllers can run this
 //! at once, because each change names the version of the object that it is meant for.
 
+mod deleted_nodes;
+
 use crate::operations::repeat;
 use crate::plan::attachment::place_of;
 use crate::plan::driver::DriverName;
@@ -34,16 +36,23 @@ impl Failover {
     pub fn run(&self) -> ! {
         let (mut heartbeats, mut events, mut examined) =
             (Heartbeats::default(), Events::new(self.driver.as_str()), BTreeMap::new());
+        // A node may have been deleted before this process started.
+        let mut has_deleted_node = true;
         repeat("failover", || match self.api.get("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases") {
             Ok(leases) => {
-                let silent = heartbeats.observe(items(&leases["items"]), Instant::now(), self.delay);
+                let leases = items(&leases["items"]);
+                has_deleted_node |= heartbeats.has_lost_node(leases);
+                let detached = if has_deleted_node { self.detach_from_deleted_nodes(leases) } else { Ok(false) };
+                has_deleted_node = !matches!(detached, Ok(false));
+                let silent = heartbeats.observe(leases, Instant::now(), self.delay);
                 examined.retain(|node, time: &mut Instant| silent.contains(node) && time.elapsed() < EXPLAIN_INTERVAL);
                 let failures = silent.iter().filter_map(|node| self.release(node, &mut events, &mut examined).err());
-                failures.map(|e| format!("{e:#}")).collect()
+                failures.chain(detached.err()).map(|e| format!("{e:#}")).collect()
             }
             Err(e) => {
                 // The kubelets may have been unable to reach the API server too.
                 heartbeats = Heartbeats::default();
+                has_deleted_node = true;
                 vec![format!("{e:#}")]
             }
         })

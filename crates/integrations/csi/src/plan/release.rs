@@ -13,7 +13,25 @@ pub fn items(list: &Value) -> &[Value] {
 #[derive(Default)]
 pub struct Heartbeats(BTreeMap<String, (Value, Instant)>);
 
+fn holders(leases: &[Value]) -> BTreeSet<&str> {
+    leases.iter().filter_map(|lease| lease["metadata"]["name"].as_str()).collect()
+}
+
+/// Returns the driver's VolumeAttachments whose nodes have probably been deleted, because a lease is deleted with its node.
+pub fn attachments_without_lease<'a>(driver: &str, all: &'a [Value], leases: &[Value]) -> Vec<&'a Value> {
+    let holders = holders(leases);
+    let is_own = |one: &&Value| one["spec"]["attacher"] == driver && one["metadata"]["deletionTimestamp"].is_null();
+    let lacks_lease = |one: &&Value| one["spec"]["nodeName"].as_str().is_some_and(|node| !holders.contains(node));
+    all.iter().filter(is_own).filter(lacks_lease).collect()
+}
+
 impl Heartbeats {
+    /// Whether a node's lease has disappeared since the last call of [`Self::observe`].
+    pub fn has_lost_node(&self, leases: &[Value]) -> bool {
+        let holders = holders(leases);
+        self.0.keys().any(|node| !holders.contains(node.as_str()))
+    }
+
     /// Returns the nodes whose leases have not changed for `limit`.
     pub fn observe(&mut self, leases: &[Value], now: Instant, limit: Duration) -> Vec<String> {
         let mut before = std::mem::take(&mut self.0);
@@ -216,6 +234,19 @@ mod tests {
                 "containers": [{ "volumeMounts": mounts }],
             },
         })
+    }
+
+    #[test]
+    fn the_attachments_of_a_deleted_node_are_found() {
+        let leases = ["a", "b"].map(|name| json!({ "metadata": { "name": name } }));
+        let mut heartbeats = Heartbeats::default();
+        heartbeats.observe(&leases, Instant::now(), Duration::ZERO);
+        assert!(!heartbeats.has_lost_node(&leases) && heartbeats.has_lost_node(&leases[..1]));
+        let all = [("own", "a", None), ("other", "b", None), ("own", "b", Some("now")), ("own", "b", None)];
+        let all = all.map(|(driver, node, deleted)| {
+            json!({ "metadata": { "deletionTimestamp": deleted }, "spec": { "attacher": driver, "nodeName": node } })
+        });
+        assert_eq!(attachments_without_lease("own", &all, &leases[..1]), [&all[3]]);
     }
 
     #[test]
