@@ -96,6 +96,16 @@ backups:
   # Such as {daily: {every: 1d, keep: "7d,12mo"}}. The other options of `pstorage backup schedule set` are target, at, keepWithin, rate,
   # readBack, exclude and together. A schedule covers all claims unless it has `include`, and the metadata unless `metadata` is false.
   schedules: {}
+  # A cluster that has never had claims first restores those of an earlier cluster, and creates their PersistentVolumes. New claims wait
+  # meanwhile. It does nothing in any other cluster, so it can stay enabled.
+  restore:
+    enabled: false
+    # The default is the only target.
+    target: ""
+    # A name, or at least 8 digits of an id from `pstorage backup list`. The default is the latest cluster with this one's name, if any.
+    cluster: ""
+    # The volumes and directories to leave out, such as [k8s-pvc-1234*].
+    exclude: []
 
 # The first two are created if the Prometheus operator's CRDs exist when the chart is installed or upgraded. The rules and the Grafana
 # dashboard cover all clusters, so a second release can disable them.
@@ -126,7 +136,7 @@ backupTargetsSecret: ""
 # Provide ReadWriteMany file systems.
 directories: true
 # Move the pods of a node whose kubelet has been silent for this long, if the storage cannot reach it either. For that, the
-# controller may delete any pod and change the status of nodes. An empty value disables it.
+# controller may delete any pod or VolumeAttachment, and change the status of nodes. An empty value disables it.
 failover: 20s
 # Needs the VolumeGroupSnapshot CRDs, and a snapshot controller with that feature.
 groupSnapshots: false

@@ -1,7 +1,7 @@
 //! The command `pstorage csi`.
 
 use crate::access::{self, CONTROLLER_KEY_ENTRY, KeyCopy, NODE_KEY_ENTRY, StateSecret};
-use crate::controller::{Controller, Restores};
+use crate::controller::{Controller, RestoreState, Restores};
 use crate::failover::Failover;
 use crate::grpc::{self, Identity, Plugin};
 use crate::helper::Helper;
@@ -96,6 +96,13 @@ struct ControllerOptions {
     /// Store the renewed keys and the addresses of the metadata servers in this Secret of the pod's namespace.
     #[arg(long, value_name = "NAME")]
     state_secret: Option<String>,
+    /// Create no volume until this ConfigMap says that the storage pods have restored the claims, and then create their
+    /// PersistentVolumes.
+    #[arg(long, value_name = "NAME")]
+    restore_state: Option<String>,
+    /// The class of a restored claim whose own class has not been recorded.
+    #[arg(long, value_name = "NAME", default_value = "pstorage", requires = "restore_state")]
+    storage_class: String,
     /// Renew the nodes' key too, which is in this file.
     #[arg(long, value_name = "FILE", requires = "state_secret")]
     node_key: Option<PathBuf>,
@@ -205,7 +212,16 @@ impl ControllerOptions {
             in_progress: InProgress::default(),
             backup_targets: Arc::default(),
             restores: Restores::default(),
+            restore: self
+                .restore_state
+                .as_ref()
+                .map(|name| RestoreState::new(name, &self.storage_class))
+                .transpose()?,
         });
+        if self.restore_state.is_some() {
+            let controller = controller.clone();
+            spawn("restore", move || controller.watch_restore())?;
+        }
         if self.record_claims {
             let (controller, api) = (controller.clone(), Api::in_cluster()?);
             spawn("claims", move || controller.watch_claims(&api))?;

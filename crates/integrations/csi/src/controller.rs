@@ -4,6 +4,7 @@ mod backups;
 mod claims;
 mod creation;
 mod directories;
+mod restored_claims;
 mod restores;
 mod snapshots;
 mod space;
@@ -23,6 +24,7 @@ use std::sync::atomic::AtomicBool;
 
 pub use backups::BackupTargets;
 pub use claims::claim_of;
+pub use restored_claims::RestoreState;
 pub use restores::Restores;
 
 pub struct Controller {
@@ -37,6 +39,8 @@ pub struct Controller {
     pub in_progress: InProgress,
     pub backup_targets: Arc<BackupTargets>,
     pub restores: Restores,
+    /// Set if the storage pods may be restoring the claims of an earlier cluster.
+    pub restore: Option<RestoreState>,
 }
 
 impl Controller {

@@ -3,7 +3,9 @@
 
 mod api;
 mod events;
+mod restore;
 
 pub use api::{Api, Unreachable};
 pub use events::{Events, Severity};
 pub use hyper::Method;
+pub use restore::RestorePhase;

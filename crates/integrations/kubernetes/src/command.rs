@@ -29,7 +29,7 @@ enum Command {
 
 It runs in a privileged pod on the host's network. PSTORAGE_CONFIG names the node's data directory, and PSTORAGE_HOST_NAME the node.
 One of the pods also issues the keys of the CSI driver, delays drains that would stop the storage, replaces deleted nodes, and
-sets up the backups that the chart declares.")]
+sets up the backups and the restore that the chart declares.")]
     Storage(Box<Options>),
     /// Do nothing until a signal arrives. A drain must evict this pod, which the storage pods can delay.
     #[command(after_help = "Example:\n  pstorage kubernetes guard")]

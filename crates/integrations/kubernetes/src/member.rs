@@ -62,6 +62,17 @@ fn storage_address(cx: &Context) -> Result<IpAddr> {
     found.with_context(|| format!("this node has no address in {network}; configure one, or correct `storage.network`"))
 }
 
+/// The error of a refused key suggests the commands of a host, which this pod does not need.
+fn describe_wait(error: &manage::Error) -> String {
+    match error.is_key_refused() {
+        true => {
+            "the cluster refuses this node's key, so the node joins again; if that lasts, compare the nodes' clocks"
+                .into()
+        }
+        false => format!("waiting for the cluster: {error:#}"),
+    }
+}
+
 impl<'a> Member<'a> {
     pub fn new(cx: &'a Context, release: Release) -> Member<'a> {
         Member {
@@ -129,7 +140,7 @@ impl<'a> Member<'a> {
         }
         match self.poll() {
             Ok(topology) => self.serve(&host, &topology, errors),
-            Err(e) => self.regain_contact(&host, &e).map(|()| Some(format!("waiting for the cluster: {e:#}"))),
+            Err(e) => self.regain_contact(&host, &e).map(|()| Some(describe_wait(&e))),
         }
     }
 

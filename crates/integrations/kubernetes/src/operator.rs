@@ -8,6 +8,7 @@ mod keys;
 mod lease;
 mod records;
 mod replacement;
+mod restore;
 
 pub use guards::protected_nodes;
 pub use records::{hosts_in_automatic_maintenance, hosts_on};
@@ -55,6 +56,7 @@ pub struct Operator<'a> {
     admission: admission::Admission,
     keys: keys::DriverKeys,
     backups: backups::Backups,
+    restores: restore::Restores,
     guards: guards::Guards,
     controllers: controllers::Controllers,
     replacements: replacement::Replacements,
@@ -75,6 +77,7 @@ impl<'a> Operator<'a> {
             admission,
             keys,
             backups: backups::Backups::default(),
+            restores: restore::Restores::default(),
             guards,
             controllers,
             replacements,
@@ -90,6 +93,9 @@ impl<'a> Operator<'a> {
                 Ok(true) if Instant::now() < self.next_round => None,
                 Ok(true) => Some(self.round().unwrap_or_else(|e| vec![Err(e)])),
                 other => {
+                    if matches!(other, Ok(false)) {
+                        self.restores.interrupt();
+                    }
                     self.watcher = None;
                     self.replacements.forget_absences();
                     self.cx.health.get().delayed_drains.clear();
@@ -104,6 +110,7 @@ impl<'a> Operator<'a> {
             let is_busy = std::mem::take(&mut self.has_work) || !self.cx.health.get().is_ready;
             std::thread::sleep(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL });
         }
+        self.restores.interrupt();
     }
 
     fn poll(&mut self) -> Option<Topology> {
@@ -141,6 +148,7 @@ impl<'a> Operator<'a> {
         if let Some(topology) = &view.topology {
             results.extend([self.admission.answer(cx, release, &view), self.keys.update(cx, release, topology)]);
             results.push(self.backups.update(cx, release));
+            results.push(self.restores.update(cx, release, &view));
         }
         Ok(results)
     }

@@ -7,4 +7,5 @@ pub mod initialization;
 pub mod maintenance;
 pub mod placement;
 pub mod readiness;
+pub mod restore;
 pub mod successor;

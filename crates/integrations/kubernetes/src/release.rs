@@ -26,6 +26,7 @@ pub const LEASES: Kind = Kind("apis/coordination.k8s.io/v1", "leases");
 pub struct Store(Kind, &'static str);
 
 pub const STATE: Store = Store(CONFIG_MAPS, "state");
+pub const RESTORE: Store = Store(CONFIG_MAPS, "restore");
 pub const ACCESS: Store = Store(SECRETS, "access");
 pub const KEYS: Store = Store(SECRETS, "keys");
 pub const BACKUP_TARGETS: Store = Store(SECRETS, "backup-targets");

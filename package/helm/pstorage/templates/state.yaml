@@ -4,6 +4,10 @@ kind: ConfigMap
 metadata: {{- include "pstorage.metadata" (list . "state") | nindent 2 }}
 ---
 apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "pstorage.metadata" (list . "restore") | nindent 2 }}
+---
+apiVersion: v1
 kind: Secret
 metadata: {{- include "pstorage.metadata" (list . "access") | nindent 2 }}
 ---

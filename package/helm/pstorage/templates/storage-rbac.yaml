@@ -28,7 +28,7 @@ rules:
   - {apiGroups: [apps], resources: [daemonsets], verbs: [get]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create, delete]}
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $release }}-state], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $release }}-state, {{ $release }}-restore], verbs: [get, patch]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $release }}-backups], verbs: [get]}
   - apiGroups: [""]
     resources: [secrets]

@@ -44,6 +44,7 @@ impl Controller {
         let parameters = Parameters::new(request.parameters.iter().chain(&request.mutable_parameters));
         let settings = Settings { access: Some(AccessMode::Exclusive), ..parameters.settings_for(storage)? };
         let claim = claims::from_request(&request.parameters, &capabilities);
+        self.check_not_restored(claim.as_ref())?;
         let wanted = Wanted {
             capabilities,
             range: Range::parse(request.capacity_range.as_ref())?,

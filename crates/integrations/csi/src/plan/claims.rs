@@ -53,6 +53,16 @@ pub fn from_persistent_volumes<'a>(driver: &str, all: &'a [Value]) -> BTreeMap<&
     claims
 }
 
+/// Returns the name of a PersistentVolume that waits for a claim of this name. One that has had its claim has that claim's id.
+pub fn reserved_volume<'a>(driver: &str, all: &'a [Value], claim: &Claim) -> Option<&'a str> {
+    let is_reserved = |volume: &&Value| {
+        let (spec, reference) = (&volume["spec"], &volume["spec"]["claimRef"]);
+        let has_name = reference["namespace"] == claim.namespace && reference["name"] == claim.name;
+        spec["csi"]["driver"] == driver && has_name && reference["uid"].is_null()
+    };
+    all.iter().find(is_reserved)?["metadata"]["name"].as_str()
+}
+
 /// Returns the record to write, if it differs from the old one. A PersistentVolume without a claim keeps the name of its last.
 pub fn update(old: Option<Claim>, seen: &Claim) -> Option<Claim> {
     let Claim { namespace, name, .. } = if seen.name.is_empty() { old.clone()? } else { seen.clone() };
@@ -73,6 +83,19 @@ mod tests {
         });
         assert_eq!(from_persistent_volumes("own", &all)["v"].to_string(), "n/z");
         assert_eq!(from_persistent_volumes("own", &all[..2])["v"].to_string(), "n/y (released)");
+    }
+
+    #[test]
+    fn a_volume_is_reserved_until_it_has_been_bound() {
+        let claim = Claim { namespace: "n".into(), name: "a".into(), ..Claim::default() };
+        let find = |driver: &str, reference: Value| {
+            let spec = json!({ "csi": { "driver": driver }, "claimRef": reference });
+            reserved_volume("own", &[json!({ "metadata": { "name": "p" }, "spec": spec })], &claim).map(String::from)
+        };
+        assert_eq!(find("own", json!({ "namespace": "n", "name": "a" })), Some("p".into()));
+        assert_eq!(find("other", json!({ "namespace": "n", "name": "a" })), None);
+        assert_eq!(find("own", json!({ "namespace": "m", "name": "a" })), None);
+        assert_eq!(find("own", json!({ "namespace": "n", "name": "a", "uid": "1" })), None);
     }
 
     #[test]

@@ -3,12 +3,14 @@
 //! Each one is applied when its values or its Secret change. Nothing is ever removed, because `helm upgrade --set` drops values by
 //! accident.
 
+use super::restore;
 use crate::objects::Object;
 use crate::plan::backups::{CA_CERTIFICATES, Declaration, Invocation, Target};
 use crate::pod::Context;
-use crate::release::{BACKUP_TARGETS, CONFIG_MAPS, Release, STATE};
+use crate::release::{BACKUP_TARGETS, CONFIG_MAPS, RESTORE, Release, STATE};
 use crate::report::digest;
 use anyhow::{Context as _, Result, anyhow, ensure};
+use kube_api::RestorePhase;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
@@ -82,14 +84,31 @@ fn change_of_target(release: &Release, title: &str, name: &str, target: &Target)
     Ok(Change { title: title.into(), digest, command, target: Some((name.into(), data.remove(CA_CERTIFICATES))) })
 }
 
+pub fn declaration(release: &Release) -> Result<Declaration> {
+    let values: Object = release.get(CONFIG_MAPS, "backups")?;
+    serde_json::from_str(values.data.get(ENTRY).map_or("{}", String::as_str)).context("the value `backups` is invalid")
+}
+
+fn title_of_target(name: &str) -> String {
+    format!("target `{name}`")
+}
+
+/// Whether the target has been set up with its present values and Secret.
+pub fn is_target_current(release: &Release, declared: &Declaration, name: &str) -> Result<bool> {
+    let target = declared.targets.get(name).with_context(|| format!("`backups.targets` does not have `{name}`"))?;
+    let Change { title, digest, .. } = change_of_target(release, &title_of_target(name), name, target)?;
+    Ok(applied(&release.read(STATE)?).get(&title) == Some(&digest))
+}
+
 /// The targets come first, because the schedules need them.
 fn find_changes(cx: &Context, release: &mut Release) -> Result<Vec<Change>> {
-    let values: Object = release.get(CONFIG_MAPS, "backups")?;
-    let declared: Declaration = serde_json::from_str(values.data.get(ENTRY).map_or("{}", String::as_str))
-        .context("the value `backups` is invalid")?;
+    let declared = declaration(release)?;
+    // A later restore must not mistake the backups of a partly restored cluster for the latest ones.
+    let is_restoring =
+        declared.restore.is_enabled && restore::phase(&release.read(RESTORE)?) < RestorePhase::PersistentVolumes;
     let (mut changes, mut titles) = (Vec::new(), Vec::new());
     for (name, target) in &declared.targets {
-        let title = format!("target `{name}`");
+        let title = title_of_target(name);
         match change_of_target(release, &title, name, target) {
             Ok(change) => changes.push(change),
             Err(e) => warn(cx, release, &title, &format!("{e:#}")),
@@ -99,7 +118,9 @@ fn find_changes(cx: &Context, release: &mut Release) -> Result<Vec<Change>> {
     for (name, schedule) in &declared.schedules {
         let (title, command) = (format!("schedule `{name}`"), schedule.command(name, &cx.options.prefix));
         titles.push(title.clone());
-        changes.push(Change { title, digest: digest(format!("{:?}", command.arguments)), command, target: None });
+        if !is_restoring {
+            changes.push(Change { title, digest: digest(format!("{:?}", command.arguments)), command, target: None });
+        }
     }
     let state = release.read(STATE)?;
     let mut applied = applied(&state);

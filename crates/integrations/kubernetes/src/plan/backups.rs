@@ -1,5 +1,6 @@
 //! Turns the backup targets and schedules of the chart's values into commands.
 
+use super::restore::Restore;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -15,12 +16,13 @@ const PROXY_VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"];
 pub struct Declaration {
     pub targets: BTreeMap<String, Target>,
     pub schedules: BTreeMap<String, Schedule>,
+    pub restore: Restore,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Target {
-    location: String,
+    pub location: String,
     pub secret: String,
     host_style: bool,
 }

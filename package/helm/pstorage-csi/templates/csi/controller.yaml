@@ -70,6 +70,12 @@ spec:
             {{- if .Values.releaseStaleAttachments }}
             - --release-stale-attachments
             {{- end }}
+            {{- if ((.Values.backups).restore).enabled }}
+            - --restore-state={{ .Release.Name }}-restore
+            {{- with include "pstorage.className" (list . .Values.storageClass) }}
+            - --storage-class={{ . }}
+            {{- end }}
+            {{- end }}
             {{- with .Values.failover }}
             - --failover={{ . }}
             {{- end }}

@@ -58,6 +58,9 @@ metadata:
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
   - {apiGroups: [""], resources: [secrets], resourceNames: [{{ include "pstorage.stateSecret" . }}], verbs: [patch]}
+  {{- if ((.Values.backups).restore).enabled }}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ .Release.Name }}-restore], verbs: [get, patch]}
+  {{- end }}
   {{- if .Values.storageCapacity }}
   - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
   - {apiGroups: [""], resources: [pods], verbs: [get]}
