@@ -23,6 +23,7 @@ Usage: cluster.sh COMMAND DIR [ARGUMENTS]
 
 It needs root and cgroup v1. PSTORAGE_KUBERNETES_BIN tells `up` where etcd, Helm and Kubernetes' programs are; the default
 is target/kubernetes/bin. The nodes have the images localhost/busybox:test and localhost/postgres:test.
+For `up`, PSTORAGE_IP_VERSION=6 makes a cluster without IPv4, and PSTORAGE_KUBELET_DIR names another directory for the kubelets.
 The logs are in DIR/control/log and DIR/NODE/log.
 END
     exit 2
@@ -46,13 +47,17 @@ check_prerequisites() {
 }
 
 up() {
-    local count=${1:-3} bin number
+    local count=${1:-3} version=${PSTORAGE_IP_VERSION:-4} kubelet=${PSTORAGE_KUBELET_DIR:-/var/lib/kubelet} bin number
+    [[ $version == [46] ]] || die "PSTORAGE_IP_VERSION must be 4 or 6"
+    [[ $kubelet == /var/lib/?* ]] || die "PSTORAGE_KUBELET_DIR must be below /var/lib"
     bin=$(realpath -m "${PSTORAGE_KUBERNETES_BIN:-$here/../../target/kubernetes/bin}")
     [[ $count == [1-$MAX_NODES] ]] || die "a cluster has 1 to $MAX_NODES nodes, not $count"
     check_prerequisites "$bin"
     [[ ! -d $dir || -z $(ls -A "$dir") ]] || die "$dir is not empty; choose another directory, or run \`down\`"
     mkdir -p "$dir"/{control,images,disks}
     chmod 700 "$dir"
+    printf 'IP_VERSION=%q KUBELET_DIR=%q\n' "$version" "$kubelet" >"$dir/settings"
+    load_settings "$dir/settings"
     choose_cgroups
     ln -s "$bin" "$dir/bin"
     create_credentials
@@ -79,7 +84,7 @@ rebuild() {
     mapfile -t running < <(for_each_node print_if_running)
     for_each_node power_off
     stop_machine control
-    rm -rf "$dir"/control/lib/etcd "$dir"/node?/lib/kubelet "$dir"/node?/log/{pods,containers} "$dir/cache"
+    rm -rf "$dir"/control/lib/etcd "$dir"/node?/"${KUBELET_DIR#/var/}" "$dir"/node?/log/{pods,containers} "$dir/cache"
     create_credentials
     start_control_plane
     start_nodes "${running[@]}"
@@ -103,14 +108,14 @@ client() {
 # Polling with curl costs far less than with kubectl. Like `client`, this replaces the process.
 api() {
     client curl --silent --fail --max-time 20 --cacert "$dir/credentials/ca.pem" \
-        --header "@$dir/credentials/admin.header" "https://$CONTROL_ADDRESS:6443$1" "${@:2}"
+        --header "@$dir/credentials/admin.header" "https://$CONTROL_HOST:6443$1" "${@:2}"
 }
 
 start_control_plane() {
     start_machine control
     ip_on control <<END
 link add switch address 02:00:00:00:01:00 type bridge
-address add $CONTROL_ADDRESS/24 dev switch
+address add $CONTROL_ADDRESS/$PREFIX_LENGTH dev switch
 link set switch up
 END
 }
@@ -137,7 +142,7 @@ require_node() {
 
 create_node() {
     mkdir "$dir/node$1"
-    echo "$NODE_NETWORK.1$1" >"$dir/node$1/address"
+    echo "${NODE_PREFIX}1$1" >"$dir/node$1/address"
 }
 
 add_node() {
@@ -165,7 +170,7 @@ power_on() {
     for option in "${@:2}"; do
         case $option in
         # The last digit remains the node's number, so no two nodes get the same address.
-        --new-address) address=$NODE_NETWORK.$((${address##*.} % 240 + 10)) ;;
+        --new-address) address=$NODE_PREFIX$((${address##*[.:]} % 240 + 10)) ;;
         --empty-disk) rm -rf "${dir:?}/$node"/{lib,log,overlay} ;;
         *) usage ;;
         esac
@@ -186,10 +191,10 @@ connect_node() {
     ip_on control <<END
 link add $node type veth peer name eth0 address 02:00:00:00:00:0$number netns $(init_pid "$node")
 link set $node master switch up
-route replace $POD_NETWORK.$number.0/24 via $address
+route replace $(pod_range "$node") via $address
 END
     ip_on "$node" <<END
-address add $address/24 dev eth0
+address add $address/$PREFIX_LENGTH dev eth0
 link set eth0 up
 route add default via $CONTROL_ADDRESS
 END
@@ -237,6 +242,7 @@ main() {
     dir=$(realpath -m "$2")
     shift 2
     [[ $command == up || -f $dir/cgroup-prefixes ]] || die "$dir has no cluster; create one with \`up\`"
+    load_settings "$dir/settings"
     case $command in
     up | down | rebuild | add-node) "${command/-/_}" "$@" ;;
     kubectl | helm) client "$command" "$@" ;;

@@ -5,11 +5,11 @@ shopt -s nullglob inherit_errexit
 export LC_ALL=C
 
 # These steps also work without the CSI driver.
-readonly CHART_STEPS=(rendering refusals admission gitops values guides replace-pool restore)
+readonly CHART_STEPS=(rendering refusals admission gitops values guides replace-pool)
 # Each name stands for a function step_NAME. The cluster limits its events about a server, so `delete-pods` is the first fault.
 STEPS=(images install status helm-test capacity zones idle shared postgres delete-pods upgrade drains node-loss
-    two-drains override controllers delayed-upgrade reinstall rebuild maintenance new-addresses reinstall-node replace-node
-    second-release "${CHART_STEPS[@]}")
+    two-drains override early-deletion controllers delayed-upgrade reinstall rebuild maintenance new-addresses reinstall-node replace-node
+    deleted-node second-release many-claims full-cluster "${CHART_STEPS[@]}" restore delete-namespace earlier-chart)
 
 usage() {
     cat >&2 <<END
@@ -18,7 +18,7 @@ Usage: soak.sh                 Create a cluster, run all steps, and remove the c
        soak.sh DIR [STEP...]   Run all or some steps in a cluster from \`cluster.sh up DIR\`, and leave it running
 
 With --without-driver as the first argument, it needs no sidecars, and runs only \`images\`, \`install\` and the steps from
-\`${CHART_STEPS[0]}\` on. PostgreSQL then runs outside the nodes, on a mount of the storage.
+\`${CHART_STEPS[0]}\` to \`${CHART_STEPS[-1]}\`. PostgreSQL then runs outside the nodes, on a mount of the storage.
 
 Steps; \`NAME..\` means that step and all later ones, and \`..NAME\` that step and all earlier ones:
 $(fold -sw 110 <<<"${STEPS[*]}" | sed 's/^/  /')
@@ -37,7 +37,7 @@ chart=$repository/package/helm/pstorage
 patience=${PSTORAGE_SOAK_PATIENCE:-300}
 poll_interval=2
 source "$here/harness/common.sh"
-for part in report queries claims database installation footprint restarts nodes recovery rendering values backups; do
+for part in report queries claims database installation footprint restarts nodes recovery rendering values backups limits; do
     source "$here/soak/$part.sh"
 done
 
@@ -96,6 +96,7 @@ main() {
     trap 'exit 130' INT TERM
     trap 'echo "error: ${BASH_SOURCE[0]##*/}:$LINENO in ${FUNCNAME[*]}: $BASH_COMMAND" >&2' ERR
     if $owns_cluster; then cluster up 3; fi
+    load_settings "$dir/settings"
     mkdir -p "$state"
     for step in "${selected[@]}"; do
         echo "== $step, at $(date -u +%T)"

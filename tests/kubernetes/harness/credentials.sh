@@ -9,7 +9,7 @@ create_credentials() (
     # Some TLS libraries refuse a CA's certificate as that of a server.
     openssl req -x509 -key key.pem -out server.pem -days 365 -subj /CN=kubernetes -CA ca.pem -CAkey key.pem \
         -addext basicConstraints=CA:FALSE \
-        -addext "subjectAltName=IP:$CONTROL_ADDRESS,IP:$SERVICE_NETWORK.1,DNS:kubernetes.default.svc"
+        -addext "subjectAltName=IP:$CONTROL_ADDRESS,IP:${SERVICE_PREFIX}1,DNS:kubernetes.default.svc"
     add_user admin admin system:masters
     add_user proxy system:kube-proxy proxies
     for number in $(seq $MAX_NODES); do add_user "node$number" "system:node:node$number" system:nodes; done
@@ -23,7 +23,7 @@ add_user() {
     install -m 600 /dev/stdin "$file.conf" <<END
 apiVersion: v1
 kind: Config
-clusters: [{name: test, cluster: {server: "https://$CONTROL_ADDRESS:6443", certificate-authority: ca.pem}}]
+clusters: [{name: test, cluster: {server: "https://$CONTROL_HOST:6443", certificate-authority: ca.pem}}]
 users: [{name: test, user: {token: "$token"}}]
 contexts: [{name: test, context: {cluster: test, user: test}}]
 current-context: test

@@ -5,6 +5,7 @@ here=$(dirname "$0")
 source "$here/common.sh"
 (($$ == 1)) || die "only cluster.sh can start this script"
 dir=$1 machine=$2
+load_settings "$dir/settings"
 readonly CREDENTIALS=/etc/kubernetes
 
 bind() { mount --mkdir --bind "$@"; }
@@ -67,20 +68,20 @@ supervise() {
 }
 
 run_control_plane() {
-    until ip route | grep -q switch; do sleep 0.5; done
+    until ip "-$IP_VERSION" route | grep -q "^${NODE_PREFIX}.*switch"; do sleep 0.5; done
     supervise etcd --data-dir=/var/lib/etcd --unsafe-no-fsync --heartbeat-interval=500 --election-timeout=2500 \
         --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379
     # The watch cache needs progress notifications, which the etcd of conda-forge is too old to send.
     supervise kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address=$CONTROL_ADDRESS --watch-cache=false \
         --etcd-healthcheck-timeout=20s --etcd-readycheck-timeout=20s --enable-priority-and-fairness=false \
-        --service-cluster-ip-range=$SERVICE_NETWORK.0/24 --allow-privileged \
+        --service-cluster-ip-range=$SERVICE_RANGE --allow-privileged \
         --tls-cert-file=$CREDENTIALS/server.pem --tls-private-key-file=$CREDENTIALS/key.pem \
         --token-auth-file=$CREDENTIALS/tokens.csv --authorization-mode=Node,RBAC --enable-admission-plugins=NodeRestriction \
         --service-account-issuer=https://kubernetes.default.svc \
         --service-account-key-file=$CREDENTIALS/key.pem --service-account-signing-key-file=$CREDENTIALS/key.pem \
         --kubelet-client-certificate=$CREDENTIALS/server.pem --kubelet-client-key=$CREDENTIALS/key.pem \
         --kubelet-preferred-address-types=InternalIP --kubelet-timeout=30s
-    until curl -sf --cacert $CREDENTIALS/ca.pem "https://$CONTROL_ADDRESS:6443/readyz"; do sleep 1; done
+    until curl -sf --cacert $CREDENTIALS/ca.pem "https://$CONTROL_HOST:6443/readyz"; do sleep 1; done
     # The timing of node failures keeps Kubernetes' defaults, because the soak measures it.
     local options=("--kubeconfig=$CREDENTIALS/admin.conf" --leader-elect=false --secure-port=0)
     supervise kube-scheduler "${options[@]}"
@@ -94,15 +95,16 @@ run_node() {
     cat >/run/cni/config/pods.conflist <<END
 {"cniVersion": "1.0.0", "name": "pods", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "hairpinMode": true,
-   "ipam": {"type": "host-local", "subnet": "$POD_NETWORK.${machine#node}.0/24", "dataDir": "/run/cni/addresses"}}]}
+   "ipam": {"type": "host-local", "subnet": "$(pod_range "$machine")", "dataDir": "/run/cni/addresses"}}]}
 END
     supervise containerd --config=/opt/kubernetes/harness/containerd.toml
     # The link appears once the images are imported.
-    until ip route | grep -q default; do sleep 1; done
+    until ip "-$IP_VERSION" route | grep -q default; do sleep 1; done
+    # Nothing answers at the address for DNS. Without one, each pod gets a warning event.
     supervise kubelet --config=/opt/kubernetes/harness/kubelet.yaml --kubeconfig="$CREDENTIALS/$machine.conf" \
-        --node-ip="$address" --housekeeping-interval=50s
+        --node-ip="$address" --root-dir="$KUBELET_DIR" --cluster-dns="${SERVICE_PREFIX}10" --housekeeping-interval=50s
     # The size of the connection table has no namespace, and 0 leaves it alone.
-    supervise kube-proxy --kubeconfig=$CREDENTIALS/proxy.conf --cluster-cidr=$POD_NETWORK.0.0/16 \
+    supervise kube-proxy --kubeconfig=$CREDENTIALS/proxy.conf --cluster-cidr=$POD_RANGE --bind-address=$ANY_ADDRESS \
         --conntrack-max-per-core=0 --oom-score-adj=0 --iptables-sync-period=5m
 }
 
@@ -121,6 +123,7 @@ main() {
     touch /etc/resolv.conf
     ip link set lo up
     sysctl -q net.ipv4.ip_forward=1 net.ipv4.conf.{all,default}.{rp_filter,send_redirects}=0
+    if [[ $IP_VERSION == 6 ]]; then sysctl -q net.ipv6.conf.all.forwarding=1 net.ipv6.conf.{all,default}.accept_dad=0; fi
     echo "$host_pid" >&3
     exec 3>&-
     if [[ $machine == control ]]; then run_control_plane; else run_node; fi

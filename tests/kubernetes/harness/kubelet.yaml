@@ -10,8 +10,6 @@ failCgroupV1: false
 failSwapOn: false
 oomScoreAdj: 0
 runtimeRequestTimeout: 10m
-# Nothing answers there. Without an address, each pod gets a warning event.
-clusterDNS: [10.96.0.10]
 # The disk and the memory are the host's, so their use must not evict pods or images.
 evictionHard: {memory.available: "0%", nodefs.available: "0%", nodefs.inodesFree: "0%", imagefs.available: "0%"}
 imageGCHighThresholdPercent: 100

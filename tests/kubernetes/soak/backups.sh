@@ -1,8 +1,17 @@
 # Backups that the values declare, and the guides' commands in the image.
 
-readonly S3_ADDRESS=$CONTROL_ADDRESS:9000 S3_USER=soak S3_PASSWORD=not-a-secret
-readonly BACKUP_VALUES=(--set "backups.targets.offsite.location=s3:http://$S3_ADDRESS/backups"
-    --set backups.targets.offsite.secret=offsite,backups.schedules.daily.every=1d,backups.schedules.daily.keep=7d)
+readonly S3_PORT=9000 S3_USER=soak S3_PASSWORD=not-a-secret
+
+write_backup_values() {
+    cat >"$state/backups.yaml" <<END
+backups:
+  targets:
+    offsite: {location: "s3:http://$CONTROL_HOST:$S3_PORT/backups", secret: offsite}
+  schedules:
+    daily: {every: 1d, keep: 7d}
+  restore: {enabled: true}
+END
+}
 
 # MinIO runs on the control plane's machine, where its data outlasts a rebuild.
 start_s3_server() {
@@ -11,8 +20,8 @@ start_s3_server() {
     cp --no-clobber "$program" "$dir/control/lib/minio"
     mkdir -p "$dir/control/lib/s3/backups"
     cluster run control env MINIO_ROOT_USER=$S3_USER MINIO_ROOT_PASSWORD=$S3_PASSWORD MINIO_BROWSER=off MINIO_UPDATE=off HOME=/var/lib \
-        setsid --fork /var/lib/minio server --address "$S3_ADDRESS" /var/lib/s3 </dev/null &>>"$dir/control/log/minio.log"
-    eventually "MinIO to start" cluster client curl --silent --fail "http://$S3_ADDRESS/minio/health/ready"
+        setsid --fork /var/lib/minio server --address "$CONTROL_HOST:$S3_PORT" /var/lib/s3 </dev/null &>>"$dir/control/log/minio.log"
+    eventually "MinIO to start" cluster client curl --silent --fail "http://$CONTROL_HOST:$S3_PORT/minio/health/ready"
 }
 
 create_backup_secret() {
@@ -74,23 +83,35 @@ destroy_everything() {
     for node in "${all[@]}"; do cluster power-on "$node" --empty-disk; done
 }
 
-# Only the values and the Secrets are carried over.
+# A claim that is deleted between two runs of the schedule still has a backup.
+back_up_and_delete_a_claim() {
+    create_claim deleted ReadWriteMany
+    fill_claims deleted
+    deleted_volume=$(volume_of deleted)
+    pstorage backup schedule run daily
+    pstorage backup list | grep -F "$deleted_volume" || die "the claim that is to be deleted has no backup"
+    kubectl delete pvc deleted --timeout "${patience}s"
+    eventually "the deletion of $deleted_volume" api_matches /api/v1/persistentvolumes \
+        ".items | all(.metadata.name != \"$deleted_volume\")"
+}
+
+# Only the values and the Secrets are carried over. As with GitOps, the values stay the same, and the workloads are deployed at once.
 step_restore() {
-    local old command_limit=$patience
+    local start deleted_volume command_limit=$patience
     start_database
-    create_claim ordinary ReadWriteOnce
-    create_claim shared ReadWriteMany
-    fill_claims ordinary shared
-    record_claims
+    fill_each_kind_of_claim
     start_s3_server
-    upgrade_chart "${BACKUP_VALUES[@]}"
+    write_backup_values
+    upgrade_chart --values "$state/backups.yaml"
     eventually "an event about the missing Secret" has_event BackupProblem 'the Secret `offsite` is missing'
+    eventually "the running cluster to skip the restore" has_event RestoreSkipped 'already has claims'
     create_backup_secret
     eventually "the schedule" has_event BackupConfigured 'schedule `daily`'
     api_matches "/api/v1/namespaces/$NAMESPACE/secrets/$release-backup-targets" .data.offsite || fail_later "the controller lacks the target"
+    back_up_and_delete_a_claim
+    record_claims
     stop_writer
     pstorage backup schedule run daily
-    old=$(api "/api/v1/namespaces/$NAMESPACE/configmaps/$release-state" | jq -r '.data["cluster-id"]')
     encryption_secret >"$state/encryption-secret.json"
 
     destroy_everything
@@ -98,13 +119,25 @@ step_restore() {
     start_s3_server
     kubectl create namespace $NAMESPACE
     kubectl create -f "$state/encryption-secret.json"
+    install_chart --values "$state/backups.yaml"
+    create_each_kind_of_claim
+    start_postgres
+    # Without the target's Secret, the restore cannot begin.
+    eventually "the claims to wait for the restore" has_event ProvisioningFailed '`backups.restore`'
+    start=$EPOCHREALTIME
     create_backup_secret
-    install_chart "${BACKUP_VALUES[@]}"
-    wait_until_healthy
-    eventually "the schedule" has_event BackupConfigured 'schedule `daily`'
-    pstorage backup restore --all --definitions --from-cluster "$old" --yes
-    pstorage csi print-volumes --claims | kubectl apply -f -
-    verify_claims ordinary shared
+    eventually "the end of the restore" has_event RestoreFinished
+    verify_claims "${CLAIMS[@]}"
+    figure "from the target's Secret to the old data: $(seconds_since "$start") s"
     start_database
     check_database "restore from S3"
+    api_matches /api/v1/persistentvolumes '.items | all(.metadata.labels["pstorage/restored"] and .status.phase == "Bound")' ||
+        fail_later "a claim has got a new volume, or a deleted one has come back"
+    if pstorage fs ls /kubernetes | grep -F "$deleted_volume"; then fail_later "the data of a deleted claim has been restored"; fi
+    create_claim new ReadWriteMany
+    fill_claims new
+    eventually "the schedule" has_event BackupConfigured 'schedule `daily`'
+    eventually "the new cluster's own backups" has_own_backups
 }
+
+has_own_backups() { pstorage backup list --from-cluster self | grep k8s-pvc; }

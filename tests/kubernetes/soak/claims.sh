@@ -9,7 +9,7 @@ kind: PersistentVolumeClaim
 metadata: {name: $1}
 spec:
   accessModes: [$2]
-  resources: {requests: {storage: 512Mi}}
+  resources: {requests: {storage: ${claim_size:-512Mi}}}
   ${3:+storageClassName: $3}
 END
 }

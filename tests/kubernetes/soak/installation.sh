@@ -1,5 +1,8 @@
 # Installing the chart, and what must work right afterwards.
 
+# The commit of release 0.4.
+readonly EARLIER_RELEASE=7e85a855
+
 # Fails before anything slow has started.
 find_images() {
     find_sidecar_images
@@ -25,7 +28,19 @@ step_images() {
     done
 }
 
-install_chart() { helm install "$release" "$chart" --create-namespace "$@" >"$state/notes-$release.txt"; }
+# Prints the values that the guide prescribes for this kind of cluster.
+cluster_values() {
+    if [[ $KUBELET_DIR != /var/lib/kubelet ]]; then echo "node: {kubeletDir: $KUBELET_DIR}"; fi
+    if [[ $IP_VERSION == 6 ]]; then printf '%s\n' 'dashboard: {listen: "[::]"}' 'controller: {metrics: "[::]:2540"}'; fi
+    # All nodes share the disk of this host, which may have less free space than the default reserve.
+    echo 'storage: {keepFree: 2}'
+}
+
+install_chart() {
+    cluster_values >"$state/values.yaml"
+    helm install "$release" "$chart" --create-namespace --values "$state/values.yaml" "$@" >"$state/notes-$release.txt"
+}
+
 upgrade_chart() { helm upgrade "$release" "$chart" --reuse-values "$@" >/dev/null; }
 
 uninstall_chart() {
@@ -60,10 +75,7 @@ step_status() {
 
 step_helm_test() { helm test "$release" --timeout "${patience}s" | grep -E '^Phase: +Succeeded'; }
 
-step_capacity() {
-    eventually "a CSIStorageCapacity with free space" api_matches /apis/storage.k8s.io/v1/csistoragecapacities \
-        ".items | any(.storageClassName == \"$release\" and (.capacity // \"0\") != \"0\")"
-}
+step_capacity() { eventually "a CSIStorageCapacity with free space" has_capacity; }
 
 step_zones() {
     eventually "each host's zone in its location" hosts_match \
@@ -95,4 +107,32 @@ step_second_release() {
     uninstall_chart
     release=pstorage
     wait_until_healthy
+}
+
+# The storage pods have a grace period of a year, which must not delay this.
+step_delete_namespace() {
+    local start=$EPOCHREALTIME
+    stop_writer
+    kubectl delete statefulset postgres --ignore-not-found
+    eventually "all volumes to detach" api_matches /apis/storage.k8s.io/v1/volumeattachments '.items == []'
+    helm uninstall "$release"
+    kubectl delete namespace $NAMESPACE --timeout "$((patience + 300))s"
+    figure "from the uninstallation to the end of the namespace: $(seconds_since "$start") s"
+}
+
+# `--reuse-values` leaves out the defaults of all values that the earlier chart did not have.
+step_earlier_chart() {
+    local earlier=$state/earlier-chart
+    stop_writer
+    mkdir -p "$earlier"
+    git -C "$repository" archive $EARLIER_RELEASE package | tar -x -C "$earlier"
+    destroy_everything
+    rm -f "$state/acknowledged"
+    label_zones
+    chart=$earlier/package/helm/pstorage install_chart
+    wait_until_healthy
+    create_claim shared ReadWriteMany
+    fill_claims shared
+    expect_only_a_pause "the upgrade from the chart of $EARLIER_RELEASE" keep_majority upgrade_chart
+    verify_claims shared
 }

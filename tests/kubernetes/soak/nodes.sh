@@ -111,6 +111,26 @@ step_override() {
     check_database "overridden delay"
 }
 
+# Karpenter deletes a pod at once if its grace period is longer than that of its node.
+step_early_deletion() {
+    local drained delayed pod
+    start_database
+    drain_two_nodes
+    kubectl taint node "$delayed" karpenter.sh/disrupted:NoSchedule
+    pod=$(api "$(pods_path storage)" | jq -er --arg node "$delayed" '.items[] | select(.spec.nodeName == $node).metadata.name')
+    kubectl -n $NAMESPACE delete pod "$pod" --wait=false
+    wait_for_commits 200
+    api_matches "/api/v1/namespaces/$NAMESPACE/pods/$pod" '.status.containerStatuses[0].state.running' ||
+        die "the storage pod of $delayed has stopped before its drain was allowed"
+    kubectl uncordon "$drained"
+    finish_drain "$delayed"
+    eventually "the pod $pod to end" api_matches "$(pods_path storage)" ".items | all(.metadata.name != \"$pod\")"
+    kubectl taint node "$delayed" karpenter.sh/disrupted-
+    kubectl uncordon "$delayed"
+    wait_until_healthy
+    check_database "early deletion of a storage pod"
+}
+
 # This replaces no pod after the step `rebuild`, which installs with the same values.
 shorten_timers() {
     upgrade_chart --set "$SHORT_TIMERS"
@@ -146,6 +166,23 @@ step_replace_node() {
     wait_until_healthy
     figure "from the deletion of $old to a healthy cluster with $new: $(seconds_since "$start") s"
     check_database "replacement of $old"
+}
+
+# A provider can delete a failed node before the failover has begun.
+step_deleted_node() {
+    local node
+    shorten_timers
+    start_database
+    node=$(postgres_node)
+    cluster power-off "$node"
+    kubectl delete node "$node"
+    cluster add-node
+    label_zones
+    wait_for_commits
+    # Kubernetes by itself waits 360 s for the node to report an unmount.
+    check_limit "outage after the deletion of $node" "$(longest_pause)" 240 s
+    check_database "deletion of $node"
+    wait_until_healthy
 }
 
 has_controllers_on_nodes() {

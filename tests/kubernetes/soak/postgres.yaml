@@ -28,7 +28,7 @@ spec:
               chmod 700 $PGDATA
               # All pages can be checked only after a clean shutdown.
               [ -e $PGDATA/postmaster.pid ] || pg_checksums --check
-              exec postgres -h 0.0.0.0 -k /tmp -c jit=off -c shared_buffers=2MB -c checkpoint_timeout=30s
+              exec postgres -h '*' -k /tmp -c jit=off -c shared_buffers=2MB -c checkpoint_timeout=30s
           lifecycle:
             # After SIGTERM, the server would wait for the writer to disconnect.
             preStop:

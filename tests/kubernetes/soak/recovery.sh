@@ -2,8 +2,7 @@
 
 readonly CLAIMS=(ordinary shared encrypted)
 
-fill_each_kind_of_claim() {
-    local volume
+create_each_kind_of_claim() {
     kubectl apply --validate=false -f - <<END
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
@@ -11,8 +10,14 @@ metadata: {name: encrypted}
 provisioner: csi.pstorage
 parameters: {encryptionKey: default}
 END
+    create_claim ordinary ReadWriteOnce
     create_claim shared ReadWriteMany
     create_claim encrypted ReadWriteOnce encrypted
+}
+
+fill_each_kind_of_claim() {
+    local volume
+    create_each_kind_of_claim
     fill_claims "${CLAIMS[@]}"
     volume=k8s-$(volume_of encrypted)
     pstorage volume list --json | jq -e "any(.. | objects; .name == \"$volume\" and .encryption_key == \"default\")" >/dev/null ||

@@ -42,6 +42,7 @@ step_rendering() {
     expect_invalid replica --set storageClass.parameters.replica=3
     expect_invalid host --set dashboard.ingress.enabled=true
     expect_invalid target --set backups.schedules.daily.every=1d
+    expect_invalid backups.restore.target --set backups.restore.enabled=true
     for value in 15 15s 0.5m 1m30s; do expect_rendered "--failover=$value" --set "failover=$value"; done
     expect_rendered '--listen=[::]:2520' --set 'dashboard.listen=[::],controller.metrics=[::]:2540,storage.network=fd00:1::/64'
     grep -qF 'httpGet: {"path":"/metrics","port":2540}' "$state/rendered.yaml" || fail_later "an IPv6 controller has no probes"

@@ -75,6 +75,8 @@ hold_and_undo() {
     change_storage_pods "$2"
     eventually "the event UpgradeRefused" has_event UpgradeRefused "$1"
     wait_for_commits 100
+    api_matches "$(pods_path storage)" '.items | all(.metadata.deletionGracePeriodSeconds // infinite > 300 * 86400)' ||
+        fail_later "Kubernetes would soon kill a storage pod that waits for a correction"
     [[ $(storage_pod_ids) == "$before" ]] || die "a storage pod has stopped after a change of $1"
     ${4:-}
     change_storage_pods "$3"
@@ -125,6 +127,7 @@ change_values() {
 dashboard_status() {
     local address
     address=$(api "$(pods_path dashboard)" | jq -er "$READY"' first(.items[] | select(ready)).status.podIP')
+    if [[ $address == *:* ]]; then address=[$address]; fi
     api "/api/v1/namespaces/$NAMESPACE/secrets/$release-access" | jq '{password: (.data.password | @base64d)}' |
         cluster client curl --silent --output /dev/null --write-out '%{http_code}' --json @- "$@" "http://$address:2520/api/v1/session"
 }
@@ -143,7 +146,7 @@ step_values() {
     change_values 'image.repository="localhost/renamed"' 'image.tag="other"' 'image.digest=""' 'imagePullPolicy="Never"' \
         'imagePullSecrets=[{"name": "absent"}]' 'encryptionSecret="copy"' 'storageClass.name="renamed"' 'storageClass.enabled=true' \
         'storage.disks=["/var/lib/disk"]' "storage.nodeDisks={\"$node\": [\"/var/lib/disk\", \"/var/tmp/doubtful\"]}" \
-        'storage.keepFree=1' 'storage.createCluster=false' "storage.network=\"$NODE_NETWORK.0/24\"" \
+        'storage.keepFree=1' 'storage.createCluster=false' "storage.network=\"$NODE_RANGE\"" \
         'storage.maintenance="20m"' 'storage.replaceAfter="30s"' 'storage.drainTaints=["example.org/upgrade"]' \
         'storage.nodeSelector={"kubernetes.io/os": "linux"}' 'storage.affinity={"podAntiAffinity": {}}' \
         'storage.tolerations=[{"key": "example.org/dedicated", "operator": "Exists"}]' \
@@ -186,6 +189,9 @@ step_replace_pool() {
         finish_drain "$node"
         cluster power-off "$node"
         kubectl delete node "$node"
+        wait_for_commits
+        # Kubernetes by itself waits 360 s for an unmount that the node has not reported.
+        check_limit "outage after the deletion of $node" "$(longest_pause)" 240 s
         check_database "$node replaced by $new"
     done
     wait_until_healthy

@@ -1,20 +1,17 @@
-# Replaces the functions that need the CSI sidecars. The commands of a storage pod stand in for the pods that use claims.
+# Replaces the functions that need the CSI sidecars.
 
 STEPS=(images install "${CHART_STEPS[@]}")
-# All nodes share the disk of this host, which may have less free space than the default reserve.
-readonly INSTALL_VALUES=controller.replicas=0,node.nodeSelector.absent=label,storage.keepFree=2
 
 find_sidecar_images() { :; }
 step_images() { cluster load "$image"; }
-install_chart() { helm install "$release" "$chart" --create-namespace --set $INSTALL_VALUES "$@" >"$state/notes-$release.txt"; }
 
 step_install() {
     label_zones
-    install_chart
+    install_chart --set controller.replicas=0,node.nodeSelector.absent=label
     wait_until_healthy
 }
 
-# The controller records a claim even though its sidecars cannot start. The volumes are not encrypted, because no class applies.
+# The volumes are not encrypted, because no class applies.
 create_claim() {
     local name=$1 mode=$2 handle=k8s-pvc-$1
     if api "/api/v1/namespaces/default/persistentvolumeclaims/$name" >/dev/null; then return; fi
@@ -41,39 +38,6 @@ kind: PersistentVolumeClaim
 metadata: {name: $name}
 spec: {accessModes: [$mode], resources: {requests: {storage: 4Mi}}, volumeName: pvc-$name}
 END
-}
-
-record_claims() {
-    kubectl -n $NAMESPACE scale "deploy/$release-controller" --replicas=1
-    poll_interval=5 eventually "the controller to record the claims" are_claims_recorded
-    kubectl -n $NAMESPACE scale "deploy/$release-controller" --replicas=0
-}
-
-handle_of() { api "/api/v1/persistentvolumes/$(volume_of "$1")" | jq -er .spec.csi.volumeHandle; }
-
-fill_claims() {
-    local claim handle
-    for claim; do
-        handle=$(handle_of "$claim")
-        head -c 4M /dev/urandom >"$state/content-$claim"
-        in_storage_pod sh -c 'cat >/tmp/content' <"$state/content-$claim"
-        if [[ $handle == /* ]]; then
-            pstorage fs put /tmp/content "/kubernetes$handle/data"
-        else
-            pstorage volume import --format raw --yes "$handle" /tmp/content
-        fi
-    done
-}
-
-verify_claims() {
-    local claim handle
-    for claim; do
-        eventually "the claim $claim to be bound" api_matches "/api/v1/namespaces/default/persistentvolumeclaims/$claim" \
-            '.status.phase == "Bound"'
-        handle=$(handle_of "$claim")
-        if [[ $handle == /* ]]; then pstorage fs cat "/kubernetes$handle/data"; else pstorage volume export "$handle" -; fi |
-            cmp - "$state/content-$claim"
-    done
 }
 
 postgres_address() { echo "$CONTROL_ADDRESS"; }
