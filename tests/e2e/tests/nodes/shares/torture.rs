@@ -52,9 +52,9 @@ fn smbtorture_passes_all_that_it_passes_on_a_local_directory() -> Result<()> {
     }
     let mut s = Shares::start("smbtorture")?;
     s.admin(
-        "for host in host2 host3; do until p ha node standby $host; do sleep 1; done; done
-         mkdir -m 777 docs; p share add smb /docs --address 192.168.0.51
-         echo secret-1 | p share user add docs ann --uid 1200 -P",
+        "mkdir -m 777 docs; p share add smb /docs --address 192.168.0.51
+         echo secret-1 | p share user add docs ann --uid 1200 -P
+         for host in host2 host3; do until p ha node standby $host; do sleep 1; done; done",
     )?;
     s.expect("smb ann%secret-1 ls", true, "blocks")?;
     let files = s.nodes.hosts.host(1).disk().join("reference");
