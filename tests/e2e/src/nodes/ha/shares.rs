@@ -19,6 +19,8 @@ const NFS_ADDRESS: &str = "192.168.0.50";
 const SMB_ADDRESS: &str = "192.168.0.51";
 /// The limit is below the NFS client's timeout of 60 s.
 const OUTAGE: Pause = Pause::new(Duration::from_secs(20), Duration::from_secs(50));
+/// The comparison starts two processes for each of several hundred files.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(900);
 const WRITERS: [&str; 3] = ["an open NFS file", "new NFS files", "SMB"];
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -233,9 +235,10 @@ impl Test {
         if self.host_of(1, "docs")? != host {
             self.fx.run(1, &format!("ha move docs host{host}"))?;
         }
+        let before = self.wait_for_writes()?.map(|times| times.len());
+        // Samba closes such a connection after a minute, so it must not wait for the writers.
         let silent = SilentClient::connect(&self.fx)?;
         std::thread::sleep(Duration::from_secs(4));
-        let before = self.wait_for_writes()?.map(|times| times.len());
         let mounts = "$(grep -l 'pstorage-share/file[s]' /proc/[0-9]*/cmdline | cut -d/ -f3)";
         let failed = Instant::now();
         match fault {
@@ -322,7 +325,8 @@ impl Test {
              cmp - /mnt/all; for n in $(seq {puts}); do seq $n $((n + 20000)) | cmp - smb-$n; done",
             self.data()
         );
-        self.fx.sh(1, &compare).context("an acknowledged write was lost")?;
+        let compared = self.fx.hosts.host(1).run_ok(&["sh", "-c", &compare], COMPARISON_TIMEOUT);
+        compared.context("cannot confirm that all acknowledged writes are intact")?;
         wait_until("another host to get the released lock", TIMEOUT, || {
             (1..=3).any(|host| self.fx.log(host, "contender").contains("got the lock"))
         })?;
