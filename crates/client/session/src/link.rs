@@ -315,14 +315,22 @@ impl Link {
     /// Runs one operation with a time limit, even after a stop signal.
     pub fn run_with_timeout(&mut self, limit: Duration, op: ClientOp) -> Result<OpResult> {
         self.closing = true;
-        let (t, started) = (self.submit(op), Instant::now());
-        while started.elapsed() < limit {
-            self.poll(Duration::from_millis(100))?;
-            if let Some(a) = self.done.remove(&t) {
-                return Ok(a);
+        let ticket = self.submit(op);
+        let Some(result) = self.wait_at_most(ticket, limit)? else {
+            bail_as!(TimedOut, "timed out waiting for the cluster")
+        };
+        Ok(result)
+    }
+    /// Returns `None` if the operation is still running after `limit`.
+    pub fn wait_at_most(&mut self, ticket: u64, limit: Duration) -> Result<Option<OpResult>> {
+        let started = Instant::now();
+        loop {
+            let result = self.take_result(ticket);
+            if result.is_some() || started.elapsed() >= limit {
+                return Ok(result);
             }
+            self.poll(Duration::from_millis(100))?;
         }
-        bail_as!(TimedOut, "timed out waiting for the cluster")
     }
     /// Runs one operation to completion.
     pub fn run(&mut self, op: ClientOp) -> Result<OpResult> {

@@ -7,7 +7,7 @@ use session::leader::Leader;
 use session::link::Link;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::{ChunkId, InodeId, Layout, View};
 use volume_admin::volumes::inventory::{Inventory, has_overlap};
 use wire::LeaseKind;
@@ -63,7 +63,7 @@ impl Counter<'_> {
     pub fn new(link: &mut Link, allocated: bool) -> Counter<'_> {
         Counter { link, seen: BTreeSet::new(), allocated, leader: None, inventory: None, has_estimates: false }
     }
-    /// Returns false if the writer or the servers of a file have not answered.
+    /// Returns false if a total is an estimate, because the writer or the servers of a file have not answered.
     pub fn is_exact(&self) -> bool {
         !self.has_estimates
     }
@@ -163,7 +163,11 @@ impl Counter<'_> {
                 Ok(ClientAnswer::Meta(MetaOutcome::Info { layout, inline: false, chunks, .. })) => {
                     sum += match runs.map_or(Ok(None), |ticket| self.collect_extents(ino, size, ticket))? {
                         Some(runs) => replicated_bytes(layout.chunk_bytes(), &chunks, &runs),
-                        None => self.measure_on_running_servers(ino, layout)?,
+                        None => {
+                            self.has_estimates |=
+                                chunks.iter().any(|(.., view)| view.members.len() != usize::from(layout.norm));
+                            self.measure_on_running_servers(ino, layout)?
+                        }
                     };
                 }
                 // The file is inline, or has been removed since it was listed.
@@ -206,14 +210,8 @@ impl Counter<'_> {
     }
     /// After one query has timed out, no other is waited for.
     fn wait_for_extents(&mut self, ticket: u64) -> Result<Option<Result<ClientAnswer, ClientError>>> {
-        let started = Instant::now();
-        loop {
-            let answer = self.link.take_result(ticket);
-            if answer.is_some() || self.inventory.is_some() || started.elapsed() >= EXTENTS_TIMEOUT {
-                return Ok(answer);
-            }
-            self.link.poll(Duration::from_millis(100))?;
-        }
+        let limit = if self.inventory.is_some() { Duration::ZERO } else { EXTENTS_TIMEOUT };
+        self.link.wait_at_most(ticket, limit)
     }
     /// A chunk that no running server has counts as full.
     fn measure_on_running_servers(&mut self, ino: InodeId, layout: Layout) -> Result<u64> {
