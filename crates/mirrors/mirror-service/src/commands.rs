@@ -126,7 +126,9 @@ fn member_named(link: &mut Link, mirror: &Mirror, name: &str) -> Result<Option<S
 fn remove(side: &mut Side<ClusterSite>, as_is: bool) -> Result<()> {
     let is_consistent = if as_is { side.release_as_is() } else { side.release() };
     let advise = |error: anyhow::Error| match error.is::<RollbackFailed>() {
-        true => ErrorKind::of(&error).error(format!("{error:#}; to remove the mirror without a rollback, add --as-is")),
+        true => ErrorKind::of(&error).error(format!(
+            "{error:#}; the mirror can be removed as it is, without a rollback (--as-is, or `as_is` over REST)"
+        )),
         false => error,
     };
     if !is_consistent.map_err(advise)? {
@@ -177,7 +179,7 @@ impl<'a> Local<'a> {
                 return Err(classify(Refusal::NotPrimary.into()).context(context()));
             }
             Scope::Primary => store::seize(&mut link, ino)?,
-            Scope::Local => store::seize(&mut link, ino).and_then(|()| store::mark_as_local(&mut link, ino))?,
+            Scope::Local => store::seize_for_local_work(&mut link, ino)?,
         }
         let mut side = ClusterSite::load(self, link, name, ino)?;
         steps(&mut side).map_err(classify).with_context(context)?;

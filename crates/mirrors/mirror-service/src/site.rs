@@ -188,7 +188,7 @@ impl<'a> ClusterSite<'a> {
         let mut file = self.index.lock(&mut link, &self.stored, std::slice::from_ref(&transfer.volume))?.remove(0);
         if header.size > file.size {
             let growth = header.size - file.size;
-            quota::charge(&mut link, &sender, &name, growth, |link| mirrored::grow(link, &mut file, header.size))?;
+            quota::charge(&mut link, &sender, &name, growth, |link| mirrored::begin(link, &mut file, &header))?;
         }
         if let Some(properties) = properties {
             self.adopt(&mut link, transfer, &file, properties)?;

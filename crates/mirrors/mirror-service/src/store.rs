@@ -1,6 +1,5 @@
 //! Lists, creates and locks the records of mirrors.
 
-use crate::channel::POLL_INTERVAL;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, LockAction};
 use mirror::{Attempt, Mirror, Status};
@@ -9,8 +8,8 @@ use session::link::Link;
 use session::records::{Record, require_level};
 use session::{bail_as, ensure_as, error_as};
 use std::ops::Range;
-use std::time::{Duration, Instant};
-use types::InodeId;
+use std::time::Duration;
+use types::{InodeId, SessionId};
 use volume_admin::volumes::{self, RELEASE_TIMEOUT};
 use wire::attributes::{self, Attribute};
 use wire::locks::{LockKind, LockResult};
@@ -187,40 +186,49 @@ pub(crate) fn seize(link: &mut Link, ino: InodeId) -> Result<()> {
     // The request stays in the queue during the fence. Otherwise a service would take the free lock first.
     let ticket = link.submit(volumes::lock_operation(ino, HOLDER_BYTE..HOLDER_BYTE + 1, true));
     for _ in 0..FENCE_ROUNDS {
-        let started = Instant::now();
-        while started.elapsed() < RELEASE_TIMEOUT {
-            if let Some(answer) = link.take_result(ticket) {
-                let is_held = answer? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
-                ensure_as!(Busy, is_held, "the mirror cannot be locked now; try again");
-                link.depend_on_session();
-                return Ok(());
-            }
-            link.poll(POLL_INTERVAL)?;
+        if let Some(answer) = link.wait_at_most(ticket, RELEASE_TIMEOUT)? {
+            let is_held = answer? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
+            ensure_as!(Busy, is_held, "the mirror cannot be locked now; try again");
+            link.depend_on_session();
+            return Ok(());
         }
-        fence(link, ino)?;
+        let holders = other_holders(link, ino)?;
+        end_sessions(link, holders)?;
     }
     bail_as!(Busy, "other commands keep taking the mirror; try again later")
 }
 
-/// Exempts the holder of the lock from [`stop_transfer`].
-pub(crate) fn mark_as_local(link: &mut Link, ino: InodeId) -> Result<()> {
+/// Like [`seize`], but [`stop_transfer`] spares this holder.
+pub(crate) fn seize_for_local_work(link: &mut Link, ino: InodeId) -> Result<()> {
+    // The mark comes first, so that the lock is never held without it.
+    let is_marked = volumes::lock(link, ino, LOCAL_WORK, RELEASE_TIMEOUT)?.is_ok();
+    seize(link, ino)?;
+    if is_marked {
+        return Ok(());
+    }
+    // The previous holder had the mark.
     volumes::lock(link, ino, LOCAL_WORK, RELEASE_TIMEOUT).map(drop)
 }
 
 /// Ends the session that holds the lock, unless it works without the peer, as a promotion does.
 pub(crate) fn stop_transfer(link: &mut Link, ino: InodeId) -> Result<()> {
+    // A promotion that is in this list has set its mark before the test.
+    let holders = other_holders(link, ino)?;
     let test = volumes::range_operation(ino, LOCAL_WORK, LockAction::Test { kind: LockKind::Write });
     let may_use_peer = link.run(test)?? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
-    if may_use_peer { fence(link, ino) } else { Ok(()) }
+    if may_use_peer { end_sessions(link, holders) } else { Ok(()) }
 }
 
-/// Ends the session that holds the lock.
-fn fence(link: &mut Link, ino: InodeId) -> Result<()> {
+fn other_holders(link: &mut Link, ino: InodeId) -> Result<Vec<SessionId>> {
     let MetaOutcome::Lockers(holders) = link.meta(MetaOp::Lockers { inos: vec![ino] })?? else {
         bail!("unexpected reply from the cluster: expected lock holders");
     };
     let own = link.event_loop().node().session();
-    for (session, ..) in holders.into_iter().filter(|(session, ..)| *session != own) {
+    Ok(holders.into_iter().map(|(session, ..)| session).filter(|session| *session != own).collect())
+}
+
+fn end_sessions(link: &mut Link, sessions: Vec<SessionId>) -> Result<()> {
+    for session in sessions {
         link.meta(MetaOp::EndSession { session })??;
     }
     Ok(())

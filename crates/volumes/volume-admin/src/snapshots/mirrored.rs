@@ -190,10 +190,11 @@ fn resize(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
     if file.size == size { Ok(()) } else { volumes::set_size(link, file, size) }
 }
 
-/// Gives a copy the size of the stream that it is about to receive. A rollback undoes that.
-pub fn grow(link: &mut Link, file: &mut VolumeFile, size: u64) -> Result<()> {
+/// Marks a copy as incomplete, and then gives it the size of the stream that it is about to receive. A rollback undoes both.
+pub fn begin(link: &mut Link, file: &mut VolumeFile, header: &Header) -> Result<()> {
+    mark_of(header, header.start).record(link, file.ino)?;
     attachment::allow_maintenance(link, file.ino)?;
-    resize(link, file, size.max(file.size))
+    resize(link, file, header.size)
 }
 
 fn key_of(header: &Header) -> Result<Option<encryption::Header>> {
@@ -257,9 +258,7 @@ pub fn apply(
         follow_rekey(&mut link, &file, &key, &own, observer)?;
     }
     let mut offset = header.start;
-    mark_of(&header, offset).record(&mut link, file.ino)?;
-    attachment::allow_maintenance(&mut link, file.ino)?;
-    resize(&mut link, &mut file, header.size)?;
+    begin(&mut link, &mut file, &header)?;
     volumes::set_byte_lock(&mut link, file.ino, ATTACHED_BYTE, true)?;
     // The mark keeps other changes away from now on, and the snapshots can be cloned meanwhile.
     link.run(volumes::range_operation(file.ino, volumes::CHANGE_LOCK, LockAction::Clear))??;
