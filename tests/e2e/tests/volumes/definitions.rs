@@ -82,6 +82,8 @@ fn what_is_never_restored_is_listed_until_it_exists() -> Result<()> {
     )?;
     let new = successor("definitions-manual-new", &old)?;
     new.ok("fs mkdir /.private")?;
+    new.sh("pstorage web token create other; echo correct-horse-battery | pstorage web user add bob --role viewer
+        pstorage notify add other --webhook http://127.0.0.1:1/")?;
     let restore =
         "pstorage backup restore --definitions --json | jq -r '.definitions[] | [.kind, .name, .state] | join(\" \")'";
     let expected = "setting /.private: quota restored\ncluster-setting cs.scrub.days=7 manual\nmirror-peer west manual\n\

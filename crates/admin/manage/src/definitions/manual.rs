@@ -2,8 +2,10 @@
 
 use super::{Kind, ManualKind, Restorer, SavedMetadata, State};
 use crate::Result;
+use serde_json::Value;
 use session::files::{self, ROOT};
 use session::records::find;
+use std::collections::BTreeSet;
 use wire::attributes::Entry;
 use wire::names::{MetaOp, MetaOutcome};
 use wire::settings;
@@ -14,6 +16,7 @@ struct SavedRecord {
     directory: String,
     file: String,
     attribute: String,
+    value: Vec<u8>,
 }
 
 /// Every record is an attribute of a file in a directory below the root whose name starts with a dot.
@@ -25,14 +28,41 @@ fn manual_records(saved: &SavedMetadata) -> Vec<SavedRecord> {
             let Ok(MetaOutcome::List(attributes)) = saved.query(&MetaOp::Listxattr { ino }) else { continue };
             for attribute in attributes {
                 if let Some(Kind::Manual(kind)) = Entry::of(&attribute).and_then(Kind::stored_in) {
+                    let Ok(MetaOutcome::Body(value)) = saved.query(&MetaOp::Getxattr { ino, name: attribute.clone() })
+                    else {
+                        continue;
+                    };
                     let attribute = String::from_utf8_lossy(&attribute).into_owned();
-                    all.push(SavedRecord { kind, directory: directory.clone(), file: file.clone(), attribute });
+                    all.push(SavedRecord {
+                        kind,
+                        directory: directory.clone(),
+                        file: file.clone(),
+                        attribute,
+                        value: value.to_vec(),
+                    });
                 }
             }
         }
     }
     all.sort_by_key(|record| record.kind);
     all
+}
+
+/// Returns the names of the definitions in a record that has all of its kind.
+fn names_in(record: &[u8]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let mut pending = Vec::from_iter(serde_json::from_slice(record).ok());
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::Array(items) => pending.extend(items),
+            Value::Object(mut fields) => match fields.remove("name") {
+                Some(Value::String(name)) => _ = names.insert(name),
+                _ => pending.extend(fields.into_values()),
+            },
+            _ => {}
+        }
+    }
+    names
 }
 
 fn changed_settings(reply: MetaOutcome) -> Vec<(String, String)> {
@@ -51,9 +81,11 @@ impl Restorer<'_> {
                     missing.push((ManualKind::ClusterSetting, format!("{name}={value}")));
                 }
             }
-            for SavedRecord { kind, directory, file, attribute } in records {
+            for SavedRecord { kind, directory, file, attribute, value } in records {
                 let ino = find(link, &directory, &file)?;
-                if ino.map_or(Ok(None), |ino| files::xattr(link, ino, &attribute))?.is_none() {
+                let present = ino.map_or(Ok(None), |ino| files::xattr(link, ino, &attribute))?;
+                let is_complete = |present: &[u8]| kind.has_name() || names_in(&value).is_subset(&names_in(present));
+                if !present.is_some_and(|present| is_complete(&present)) {
                     missing.push((kind, if kind.has_name() { file } else { "*".into() }));
                 }
             }

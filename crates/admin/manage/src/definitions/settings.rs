@@ -26,6 +26,7 @@ enum Setting {
     SnapshotLimit(Option<u64>, FullPolicy),
     BackupSchedule(String),
     Claim(Box<Claim>),
+    UnreadableClaim(serde_json::Error),
 }
 
 /// Answers a query in the saved metadata, or in the cluster.
@@ -40,7 +41,7 @@ impl Setting {
             Setting::SnapshotSchedule(interval, _) => format!("snapshots every {}", interval_text(*interval)),
             Setting::SnapshotLimit(..) => "snapshot limit".into(),
             Setting::BackupSchedule(_) => "backup schedule".into(),
-            Setting::Claim(_) => "Kubernetes claim".into(),
+            Setting::Claim(_) | Setting::UnreadableClaim(_) => "Kubernetes claim".into(),
         }
     }
 
@@ -64,6 +65,11 @@ impl Setting {
             }
             Setting::BackupSchedule(ref name) => volumes::backups::set_schedule(link, ino, Some(name))?,
             Setting::Claim(ref claim) => claims::write(link, ino, claim)?,
+            Setting::UnreadableClaim(ref error) => {
+                anyhow::bail!(
+                    "the saved record is unreadable ({error}); create the claim and its PersistentVolume by hand"
+                )
+            }
         }
         Ok(())
     }
@@ -78,7 +84,7 @@ fn settings_of(query: Query, ino: InodeId, kind: FileKind) -> anyhow::Result<BTr
         all.push(Setting::BackupSchedule(String::from_utf8_lossy(&name).into()));
     }
     if let Ok(MetaOutcome::Body(record)) = query(MetaOp::Getxattr { ino, name: CLAIM.name.into() })? {
-        all.extend(serde_json::from_slice(&record).ok().map(Setting::Claim));
+        all.push(serde_json::from_slice(&record).map_or_else(Setting::UnreadableClaim, Setting::Claim));
     }
     Ok(all.into_iter().map(|setting| (setting.title(), setting)).collect())
 }
