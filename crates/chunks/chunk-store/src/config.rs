@@ -44,7 +44,7 @@ pub struct OpenOptions {
     pub map_cache_bytes: usize,
     /// Memory limit in bytes for the indexes of versions. A replica that is being written needs about 6 KiB.
     pub version_cache_bytes: usize,
-    /// Maximum number of units merged concurrently.
+    /// Number of units merged concurrently, give or take a quarter.
     pub merge_depth: usize,
     /// The write-ordering rules to enforce. Only tests disable any.
     pub rules: StoreRules,

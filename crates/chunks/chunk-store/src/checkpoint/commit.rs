@@ -78,6 +78,7 @@ impl Checkpoints {
         disk: &mut Disk,
         leaves: &mut Leaves,
         reads: &Reads,
+        journal: &JournalWriter,
         lifecycle: &mut Lifecycle,
         fx: &mut Effects,
     ) -> bool {
@@ -86,6 +87,7 @@ impl Checkpoints {
         }
         let captured = self.captured.take().expect(IS_CAPTURED);
         disk.commit_superblock(captured.superblock);
+        self.is_under_pressure = journal.end().saturating_sub(self.begun_at) > journal.space().size / 8;
         leaves.release(captured.old_leaves);
         self.deferred_frees.push_back(DeferredFree {
             barrier: reads.next_gather(),

@@ -36,6 +36,9 @@ use types::{BLOCK, ChunkId, UNIT};
 const REDIRECTED_BYTES_MAX: u64 = 1 << 30;
 /// A store without writes has time for a checkpoint, so it starts one after fewer bytes.
 const QUIET_REDIRECTED_BYTES_MAX: u64 = 64 << 20;
+/// It also merges this many journal-resident blocks or more. That frees the journal for the next burst, and reads of those blocks
+/// are no longer split, or kept from reading the disk directly.
+const QUIET_OVERLAY_BLOCKS_MAX: u64 = 1024;
 /// Replay also repeats the copies since the last checkpoint.
 const COPIES_MAX: u64 = 1 << 16;
 /// The progress value of a checkpoint that has written everything.
@@ -69,6 +72,7 @@ pub(crate) enum Phase {
 /// What the records since the last capture add to a replay, without taking journal space for it.
 #[derive(Default)]
 struct ReplayWork {
+    records: u64,
     redirected_units: u64,
     deltas: u64,
     copies: u64,
@@ -110,6 +114,8 @@ pub(crate) struct Checkpoints {
     target: u64,
     barrier: u64,
     begun_at: u64,
+    /// Writers have added more than an eighth of the journal during the previous checkpoint.
+    is_under_pressure: bool,
     /// The sixteenths of the progress that the copies before the merges get.
     copy_share: u64,
     /// The number of superblock slots that have yet to record those copies.
@@ -138,6 +144,7 @@ impl Checkpoints {
             target: 0,
             barrier: 0,
             begun_at: 0,
+            is_under_pressure: false,
             copy_share: 0,
             slots_to_mark: 0,
             planned: 0,
@@ -215,14 +222,17 @@ impl Checkpoints {
         self.replay_work.redirected_units += ext.redirects.len() as u64;
         self.replay_work.deltas += ext.indirect.deltas.len() as u64;
         self.replay_work.copies += ext.indirect.copies.len() as u64;
+        self.replay_work.records += 1;
         self.replay_work.has_grown = true;
     }
 
     /// Requests a checkpoint if there has been no record since the last call, and a replay would read much.
-    pub fn request_if_quiet(&mut self) {
+    pub fn request_if_quiet(&mut self, overlay_blocks: u64) {
         let is_quiet = !std::mem::take(&mut self.replay_work.has_grown) && self.is_idle();
         let bytes = self.replay_work.redirected_units * u64::from(UNIT);
-        self.is_requested |= is_quiet && bytes >= QUIET_REDIRECTED_BYTES_MAX;
+        // Blocks that a checkpoint has had to postpone must not start one after another.
+        let has_new_blocks = self.replay_work.records > 0 && overlay_blocks >= QUIET_OVERLAY_BLOCKS_MAX;
+        self.is_requested |= is_quiet && (bytes >= QUIET_REDIRECTED_BYTES_MAX || has_new_blocks);
     }
 
     /// Requests a checkpoint if the journal, the time for a replay or the quarantined space calls for one.
@@ -233,7 +243,10 @@ impl Checkpoints {
             || copies >= COPIES_MAX;
         // Only a checkpoint frees quarantined space, so without this the data area would grow with every overwrite.
         let should_reclaim = space.quarantined() >= space.free_blocks().max(u64::from(geo.segment_blocks) / 4);
-        self.is_requested |= journal.is_over_half_full() || (self.is_idle() && (is_replay_too_long || should_reclaim));
+        // From half of the journal on, writers wait for the checkpoint. An early start lets the merges run beside them instead.
+        let starts_early = self.is_under_pressure && journal.used() * 3 > journal.space().size;
+        let is_due = is_replay_too_long || should_reclaim || starts_early;
+        self.is_requested |= journal.is_over_half_full() || (self.is_idle() && is_due);
     }
 
     /// Handles the completion of a write or flush that the running checkpoint waits for.

@@ -36,7 +36,7 @@ const UNITS_PER_FLUSH: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Merges {
-    /// The most units that are merged concurrently.
+    /// How many units are merged concurrently, on average.
     depth: usize,
     /// The records up to this number are durable.
     durable: u64,
@@ -138,7 +138,11 @@ pub(crate) struct Merger<'a> {
 impl Merger<'_> {
     /// Starts as many queued merges as may run. Returns true once all have finished.
     pub fn start_queued(&mut self, fx: &mut Effects) -> bool {
-        while self.merges.load < self.merges.depth
+        // Merges start in groups, which share one system call and one notification of the disk.
+        let (depth, margin) = (self.merges.depth, self.merges.depth / 4);
+        let may_start = self.merges.load <= depth - margin;
+        while may_start
+            && self.merges.load < depth + margin
             && !self.merges.needs_flush()
             && !self.pages.is_overfull()
             && !self.merges.queue.is_empty()

@@ -6,6 +6,7 @@ mod edit;
 mod listing;
 mod overlay;
 mod published;
+mod record_counts;
 mod replica;
 mod reserve;
 mod stored;

@@ -1,9 +1,10 @@
 //! The journal-resident blocks, and an index over those of all replicas.
 
+use super::record_counts::RecordCounts;
 use super::{Replica, ReplicaTable};
 use crate::formats::leaf::{Key, units_of};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
 /// The content of a journal-resident block.
@@ -77,11 +78,11 @@ impl OverlayEntry {
 
 #[derive(Default)]
 pub(super) struct OverlayIndex {
-    /// The number of overlay blocks per record. The first key is the oldest record that the journal must retain.
-    counts: BTreeMap<u64, u32>,
+    /// The number of overlay blocks per record. The journal must retain the records from the oldest of these on.
+    counts: RecordCounts,
     blocks: u64,
-    /// Units that have overlay entries.
-    units: BTreeSet<(ChunkId, u32)>,
+    /// The replicas that have overlay entries.
+    chunks: BTreeSet<ChunkId>,
     /// Blocks whose data is in memory, as (chunk, block, record), in the order in which they were accepted. Some have been
     /// merged or overwritten since, and `resident_count` excludes those.
     resident: VecDeque<(ChunkId, u32, u64)>,
@@ -98,16 +99,18 @@ impl OverlayIndex {
 
     /// Inserts or replaces the overlay entry of `block`.
     pub fn put(&mut self, replica: &mut Replica, block: u32, entry: OverlayEntry) {
-        *self.counts.entry(entry.oldest_record()).or_default() += 1;
+        self.counts.add(entry.oldest_record());
         self.blocks += 1;
         self.changed_count += usize::from(entry.is_changed());
         if entry.is_resident() {
             self.resident_count += 1;
             self.resident.push_back((replica.chunk(), block, entry.record));
         }
-        match replica.overlay.insert(block, entry) {
-            Some(old) => self.uncount(&old),
-            None => _ = self.units.insert((replica.chunk(), block / BLOCKS_PER_UNIT)),
+        if replica.overlay.is_empty() {
+            self.chunks.insert(replica.chunk());
+        }
+        if let Some(old) = replica.overlay.insert(block, entry) {
+            self.uncount(&old);
         }
     }
 
@@ -115,9 +118,8 @@ impl OverlayIndex {
     pub fn remove(&mut self, replica: &mut Replica, block: u32) {
         if let Some(old) = replica.overlay.remove(&block) {
             self.uncount(&old);
-            let unit = block / BLOCKS_PER_UNIT;
-            if replica.unit_overlay(unit).next().is_none() {
-                self.units.remove(&(replica.chunk(), unit));
+            if replica.overlay.is_empty() {
+                self.chunks.remove(&replica.chunk());
             }
         }
     }
@@ -127,18 +129,14 @@ impl OverlayIndex {
         self.changed_count -= usize::from(entry.is_changed());
         self.resident_count -= usize::from(entry.is_resident());
         self.blocks -= 1;
-        let count = self.counts.get_mut(&record).expect("every overlay block is counted");
-        *count -= 1;
-        if *count == 0 {
-            self.counts.remove(&record);
-        }
+        self.counts.remove(record);
     }
 }
 
 impl ReplicaTable {
     /// Returns the oldest record that still has a journal-resident block.
     pub fn oldest_overlay_record(&self) -> Option<u64> {
-        self.overlay.counts.keys().next().copied()
+        self.overlay.counts.oldest()
     }
 
     /// Returns the content of a block if the next record may store a delta from it. It must derive from a record after `since`.
@@ -154,12 +152,17 @@ impl ReplicaTable {
 
     /// Returns the units that have journal-resident blocks.
     pub fn overlay_units(&self) -> impl Iterator<Item = (ChunkId, u32)> {
-        self.overlay.units.iter().copied()
+        self.overlay.chunks.iter().filter_map(|chunk| self.get(*chunk)).flat_map(|replica| {
+            let mut previous = None;
+            let units = replica.overlay.keys().map(|block| block / BLOCKS_PER_UNIT);
+            units.filter(move |unit| previous.replace(*unit) != Some(*unit)).map(|unit| (replica.chunk(), unit))
+        })
     }
 
     pub fn has_overlay_in(&self, (chunk, part): Key) -> bool {
         let units = units_of(part);
-        self.overlay.units.range((chunk, units.start)..(chunk, units.end)).next().is_some()
+        let blocks = units.start * BLOCKS_PER_UNIT..units.end * BLOCKS_PER_UNIT;
+        self.get(chunk).is_some_and(|replica| replica.overlay.range(blocks).next().is_some())
     }
 
     /// Returns the blocks that recovery found corrupt in the journal.

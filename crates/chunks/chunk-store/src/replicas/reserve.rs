@@ -106,8 +106,10 @@ impl Replica {
         reserved: &mut Reserved,
         space: &mut FreeSpace,
     ) -> Result<(), u32> {
-        let mask = self.needed_mask(unit) | written;
-        if mask == self.base_mask(unit) {
+        let base = self.base_mask(unit);
+        // A complete unit needs no look at the overlay.
+        let mask = if base == u16::MAX { base } else { self.needed_mask(unit) | written };
+        if mask == base {
             return Ok(());
         }
         let (need, old) = (mask.count_ones(), self.reservation(unit));

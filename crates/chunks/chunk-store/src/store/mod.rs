@@ -147,7 +147,7 @@ impl ChunkStore {
         }
     }
 
-    /// Runs background work: starts a checkpoint if the journal is more than half full, and grows the data area. Call
+    /// Runs background work: starts a checkpoint if one is due, and grows the data area. Call
     /// it when there is spare time; completions drive the work from there.
     pub fn idle(&mut self, fx: &mut Effects) {
         self.versions.evict();
@@ -247,7 +247,8 @@ impl ChunkStore {
             }
             Phase::Copied | Phase::Super => self.checkpoints.flush_superblock(&mut self.disk, fx),
             Phase::SuperFlush => {
-                if !self.checkpoints.finish(&mut self.disk, &mut self.leaves, &self.reads, &mut self.lifecycle, fx) {
+                let ChunkStore { checkpoints, disk, leaves, reads, journal, lifecycle, .. } = self;
+                if !checkpoints.finish(disk, leaves, reads, journal, lifecycle, fx) {
                     return false;
                 }
                 self.checkpoints.release_freed(&self.reads, &mut self.space, &mut self.journal);

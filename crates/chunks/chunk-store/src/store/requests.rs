@@ -215,11 +215,11 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Has [`Self::idle`] start a checkpoint if large writes have ended, which shortens the start after a crash. Call it once
+    /// Has [`Self::idle`] start a checkpoint if many writes have ended, which shortens the start after a crash. Call it once
     /// per second.
     pub fn checkpoint_if_quiet(&mut self) {
         if self.lifecycle.check_usable().is_ok() {
-            self.checkpoints.request_if_quiet();
+            self.checkpoints.request_if_quiet(self.replicas.overlay_blocks());
         }
     }
 

@@ -119,3 +119,44 @@ fn merges_are_flushed_in_steps_and_read_nothing_back_while_their_blocks_fit_into
     b.store = Bench::open(&b.disk, 0);
     assert!((0..UNITS).all(|unit| b.first_bytes(unit * 16, 1) == [2]));
 }
+
+/// Writes single blocks, and lets the store have two quiet seconds. Returns the blocks that are then only in the journal.
+fn journal_blocks_after_a_burst(blocks: u32) -> u64 {
+    let mut b = Bench::with_journal(1 << 20, 16, 64 << 20);
+    (0..blocks).for_each(|block| b.write(block, 1, 7));
+    for _ in 0..2 {
+        assert_eq!(b.store.usage().journal_blocks, u64::from(blocks));
+        b.store.checkpoint_if_quiet();
+        b.run(|store, fx| store.idle(fx));
+    }
+    assert_eq!(b.first_bytes(0, 16), [7; 16]);
+    b.store.usage().journal_blocks
+}
+
+#[test]
+fn a_store_merges_a_large_burst_once_it_is_quiet() {
+    assert_eq!(journal_blocks_after_a_burst(100), 100);
+    assert_eq!(journal_blocks_after_a_burst(1100), 0);
+}
+
+/// Returns the number of writes after which the next checkpoint has ended, if the previous one ran beside this many of them.
+fn writes_until_the_next_checkpoint(concurrent: u32) -> u32 {
+    let mut b = Bench::with_segments(1 << 20, 16);
+    let mut held = Effects::default();
+    b.store.checkpoint(Ticket(3), &mut held).unwrap();
+    (0..concurrent).for_each(|block| b.write(block, 1, 7));
+    b.run(|_, fx| *fx = held);
+    let mut written = concurrent;
+    while b.store.usage().journal_blocks == u64::from(written) {
+        b.write(written, 1, 7);
+        written += 1;
+    }
+    written
+}
+
+/// Each write takes two of the journal's 1,024 blocks.
+#[test]
+fn a_checkpoint_starts_early_if_writers_kept_the_previous_one_busy() {
+    let (usual, early) = (writes_until_the_next_checkpoint(10), writes_until_the_next_checkpoint(100));
+    assert!((250..260).contains(&usual) && (165..175).contains(&early), "{usual}, {early}");
+}

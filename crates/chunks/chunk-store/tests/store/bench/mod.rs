@@ -17,11 +17,14 @@ impl Bench {
         Bench::with_segments(overlay_bytes, 4)
     }
     pub fn with_segments(overlay_bytes: usize, segments: u32) -> Bench {
+        Bench::with_journal(overlay_bytes, segments, 4 << 20)
+    }
+    pub fn with_journal(overlay_bytes: usize, segments: u32, journal_bytes: u64) -> Bench {
         let disk = MemoryDisk::new();
         let config = StoreConfig {
             cluster: ClusterId(9),
             cs: CsId(1025),
-            journal_bytes: 4 << 20,
+            journal_bytes,
             segment_bytes: 1 << 20,
             max_segments: Some(segments),
         };
