@@ -18,6 +18,9 @@ const MAP_AHEAD: u32 = 16;
 /// Maximum number of chunks per file that are remembered as holes. Forgetting them only costs another `Map` request.
 const HOLES_MAX: usize = 1 << 16;
 
+/// Maximum number of chunks per file that are allocated ahead of their writes.
+pub(crate) const ALLOCATIONS_AHEAD_MAX: usize = 32;
+
 /// A chunk map request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mapping {
@@ -80,6 +83,26 @@ impl ChunkHandler<'_> {
         }
         Ready::Wait
     }
+    /// Has the leader allocate the chunks of later writes too, if this step has just requested an allocation. They then share
+    /// a commit. The replies are ignored: each write maps its chunk in its turn, which then takes only a round trip.
+    pub fn allocate_ahead(&mut self, indexes: impl Iterator<Item = u32>, fx: &mut Effects) {
+        let (now, Some(epoch)) = (self.env.now(), self.lease.epoch()) else { return };
+        let Some(awaited) = self.chunks.mapping.filter(|mapping| mapping.allocate && mapping.sent_at == now) else {
+            return;
+        };
+        for first in indexes.filter(|index| *index != awaited.first) {
+            let is_missing = self.chunks.get(first).is_none() && !self.chunks.lost.contains(&first);
+            if is_missing
+                && self.chunks.allocated_ahead.len() < ALLOCATIONS_AHEAD_MAX
+                && self.chunks.allocated_ahead.insert(first)
+            {
+                let ((session, incarnation), ino, id) =
+                    (self.session.identity(), self.lease.ino(), self.env.allocate_id());
+                let request = ToMds::Map { session, incarnation, ino, epoch, first, count: 1, allocate: true, id };
+                self.session.send(request, now, fx);
+            }
+        }
+    }
     /// Asks the leader to confirm the lease. No chunk read lease covers the file size, or the range beyond it (R3).
     pub fn request_confirmation(&mut self, fx: &mut Effects) {
         self.request_map(0, false, fx);
@@ -126,6 +149,7 @@ impl ChunkHandler<'_> {
         let Mapping { first, count, allocate, sent_at, .. } =
             self.chunks.mapping.take_if(|mapping| mapping.id == id && is_current)?;
         self.env.resume(self.lease.ino());
+        self.chunks.allocated_ahead.remove(&first);
         let grants = match reply {
             Ok(grants) => grants,
             Err(error) => return Some(Mapped::Failed { index: first, error }),
@@ -147,8 +171,7 @@ impl ChunkHandler<'_> {
             }
         }
         self.install(grants, needs_ops, unflushed);
-        unflushed
-            .drop_truncated(|id, index| range.contains(&index) && self.chunks.get(index).is_none_or(|c| c.id != id));
+        unflushed.drop_truncated(range, |id, index| self.chunks.get(index).is_none_or(|chunk| chunk.id != id));
         Some(if allocate { Mapped::Allocated { index: first } } else { Mapped::Found })
     }
     /// Adds chunks to the map. Only the replicas know which shared-writer operations were applied, so with `needs_ops`
@@ -162,6 +185,7 @@ impl ChunkHandler<'_> {
                 continue;
             }
             self.chunks.absent.remove(&index);
+            self.chunks.allocated_ahead.remove(&index);
             if view.members.is_empty() {
                 self.chunks.lost.insert(index);
                 continue;
@@ -206,6 +230,7 @@ impl ChunkHandler<'_> {
         self.chunks.stripes.retain(|index, _| is_kept(index));
         // Its reply may describe the file as it was before.
         self.chunks.mapping = None;
+        self.chunks.allocated_ahead.clear();
         self.chunks.absent.retain(|index, _| is_kept(index));
         self.chunks.long_hole = None;
         removed
@@ -216,6 +241,7 @@ impl ChunkHandler<'_> {
             self.servers.unregister_chunk(chunk.id);
         }
         self.chunks.mapping = None;
+        self.chunks.allocated_ahead.clear();
         self.chunks.absent.clear();
         self.chunks.long_hole = None;
         self.chunks.announced_joins.clear();

@@ -9,7 +9,7 @@ mod replication;
 mod stripe_data;
 mod stripes;
 
-pub(crate) use map::{MapReply, Mapped};
+pub(crate) use map::{ALLOCATIONS_AHEAD_MAX, MapReply, Mapped};
 pub(crate) use position::POSITION_TIMEOUT;
 pub(crate) use stripes::CurrentStripe;
 
@@ -194,6 +194,8 @@ pub(crate) struct FileChunks {
     /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
     confirmed_at: Nanos,
     mapping: Option<Mapping>,
+    /// The indexes whose allocation has been requested ahead of their writes, until they are mapped.
+    allocated_ahead: BTreeSet<u32>,
     /// The stripes in the parts of the map that are known. A chunk at the same index lies over its stripe.
     stripes: BTreeMap<u32, StripeLocation>,
     /// The leader grants no other client the right to write the file before this time.

@@ -91,7 +91,9 @@ impl Read {
             self.content = Content::Whole(data);
             return;
         } else if matches!(self.content, Content::Empty) {
-            self.content = Content::Assembled(AlignedBuf::zeroed(self.blocks() * BLOCK as usize));
+            let has_holes = self.plan.extents.iter().map(|extent| extent.blocks.len()).sum::<usize>() < self.blocks();
+            let allocate = if has_holes { AlignedBuf::zeroed } else { AlignedBuf::unwritten };
+            self.content = Content::Assembled(allocate(self.blocks() * BLOCK as usize));
         }
         if let Content::Assembled(buffer) = &mut self.content {
             buffer[blocks.start * BLOCK as usize..][..data.len()].copy_from_slice(&data);

@@ -9,7 +9,8 @@ use crate::env::Env;
 use crate::op::ClientError;
 use marks::coverage_point;
 use predictor::FlushPredictor;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use types::{ChunkId, InodeId, LeaseEpoch, Seq};
 use wire::meta::ChunkLoss;
 use wire::share::RecordLocation;
@@ -33,6 +34,8 @@ pub(crate) struct Unflushed {
     newest: BTreeMap<ChunkId, (LeaseEpoch, Seq)>,
     /// Indices of the chunks that have unflushed records.
     indices: BTreeMap<ChunkId, u32>,
+    /// The same pairs, ordered by index.
+    by_index: BTreeSet<(u32, ChunkId)>,
     /// Records that were unflushed when a write proxy wrote to the same chunk under a later lease. They may have been
     /// lost in between, which only proxies and grants can report. They are tracked separately so that newer records do
     /// not hide the loss.
@@ -70,7 +73,11 @@ impl Unflushed {
         let record = (location.epoch, location.record);
         let newest = self.newest.entry(location.chunk).or_insert(record);
         *newest = record.max(*newest);
-        self.indices.insert(location.chunk, location.index);
+        let old = self.indices.insert(location.chunk, location.index);
+        if old != Some(location.index) {
+            old.inspect(|old| _ = self.by_index.remove(&(*old, location.chunk)));
+            self.by_index.insert((location.index, location.chunk));
+        }
     }
     /// Records that a chunk is durable up to `record`.
     pub fn on_flushed(&mut self, chunk: ChunkId, record: Seq) {
@@ -78,9 +85,14 @@ impl Unflushed {
             self.newest.remove(&chunk);
         }
     }
-    /// Drops the records of chunks that were truncated away, which need no flush. The predicate gets id and index.
-    pub fn drop_truncated(&mut self, is_truncated: impl Fn(ChunkId, u32) -> bool) {
-        self.newest.retain(|chunk, _| !self.indices.get(chunk).is_some_and(|index| is_truncated(*chunk, *index)));
+    /// Drops the records of the chunks at `indexes` that were truncated away, which need no flush. The predicate gets id and index.
+    pub fn drop_truncated(&mut self, indexes: Range<u32>, is_truncated: impl Fn(ChunkId, u32) -> bool) {
+        let from_start = self.by_index.range((indexes.start, ChunkId::NONE)..);
+        for (index, chunk) in from_start.take_while(|(index, _)| *index < indexes.end) {
+            if is_truncated(*chunk, *index) {
+                self.newest.remove(chunk);
+            }
+        }
     }
     /// Drops the records of one chunk that was truncated away.
     pub fn drop_records(&mut self, chunk: ChunkId) {
@@ -89,7 +101,9 @@ impl Unflushed {
     /// Drops all knowledge of a chunk that this client has truncated away.
     pub fn remove_chunk(&mut self, chunk: ChunkId) {
         self.newest.remove(&chunk);
-        self.indices.remove(&chunk);
+        if let Some(index) = self.indices.remove(&chunk) {
+            self.by_index.remove(&(index, chunk));
+        }
     }
     /// Drops all records, because the file is deleted or can no longer be opened.
     pub fn abandon(&mut self) {
@@ -209,6 +223,7 @@ impl Unflushed {
     pub fn on_proxying_stopped(&mut self) {
         self.newest.clear();
         self.indices.clear();
+        self.by_index.clear();
         self.error = None;
         self.needs_lease = false;
     }

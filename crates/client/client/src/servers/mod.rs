@@ -192,9 +192,10 @@ impl ChunkServers {
         })
     }
     /// Whether records may be relayed among these members. All need an open connection, because a server cannot connect
-    /// to a client to reply.
+    /// to a client to reply. Relaying saves nothing unless a record would cross this host's link more than once.
     pub fn may_relay(&self, members: &[Member], now: Nanos) -> bool {
-        now >= self.paused_until && members.iter().all(|m| self.newest.contains_key(&m.cs))
+        let remote = members.iter().filter(|member| !self.local.contains(&member.cs)).count();
+        remote > 1 && now >= self.paused_until && members.iter().all(|m| self.newest.contains_key(&m.cs))
     }
     /// Backs off from relaying after relayed records had to be resent.
     pub fn relay_failed(&mut self, now: Nanos) {
@@ -205,5 +206,21 @@ impl ChunkServers {
         self.pause =
             if again { (self.pause + self.pause).clamp(RELAY_BACKOFF, RELAY_BACKOFF_MAX) } else { RELAY_BACKOFF };
         self.paused_until = now + self.pause;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::ReplicaId;
+
+    #[test]
+    fn records_are_relayed_only_if_several_members_are_on_other_hosts() {
+        let members = [1, 2, 3].map(|n| Member::new(CsId(n), ReplicaId(n)));
+        let mut servers = ChunkServers::default();
+        servers.newest.extend(members.map(|member| (member.cs, Default::default())));
+        servers.note_local(CsId(1));
+        assert!(servers.may_relay(&members, Nanos::ZERO));
+        assert!(!servers.may_relay(&members[..2], Nanos::ZERO));
     }
 }

@@ -3,7 +3,7 @@
 use super::Writer;
 use super::piece::{Content, Piece};
 use super::rmw::{Rmw, pad_to_blocks};
-use crate::chunks::{ChunkRange, Ready};
+use crate::chunks::{ALLOCATIONS_AHEAD_MAX, ChunkHandler, ChunkRange, Ready};
 use crate::env::is_internal;
 use crate::op::ClientError;
 use crate::window::Request;
@@ -61,11 +61,22 @@ impl Writer<'_> {
                     _ => return,
                 },
                 Ready::Wait if self.overtake_blocked_pieces() => {}
-                Ready::Wait => return,
+                Ready::Wait => return self.allocate_ahead(fx),
                 Ready::Hole => self.skip_front(),
                 Ready::Lost => self.fail_pieces(index, ClientError::DataLost),
             }
         }
+    }
+    /// Requests the chunks of the queued overwrites. Whatever changes the size depends on the outcome of all earlier writes.
+    fn allocate_ahead(&mut self, fx: &mut Effects) {
+        let Writer { file, chunks, lease, servers, session, env, .. } = self;
+        if file.stage.is_some() || file.has_in_doubt() {
+            return;
+        }
+        let (log2, size) = (chunks.chunk_log2(), file.size.issued());
+        let queued = file.pieces.iter().take(ALLOCATIONS_AHEAD_MAX);
+        let overwrites = queued.filter(|piece| piece.is_data() && piece.expected.is_none() && piece.end(log2) <= size);
+        ChunkHandler { chunks, lease, servers, session, env }.allocate_ahead(overwrites.map(|piece| piece.index), fx);
     }
     /// Returns whether the first piece must wait. It may have been queued under an earlier lease, and other clients may
     /// have truncated the file or stored inline data since, so it is subject to the same waits as a newly dequeued

@@ -9,7 +9,7 @@ use crate::world::{MS, S, Verdict};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use wire::{MdsToCs, Msg};
+use wire::{FromMds, MdsToCs, Msg, ToMds};
 
 /// The large file. The checkers do not interpret its blocks.
 const FILE: u32 = 5;
@@ -62,6 +62,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "large-file-with-a-dead-server",
             "a writer comes to chunks that it has not used before, while a server is down: none waits for that server or a takeover",
             unused_chunks_on_dead_server as Script,
+        ),
+        (
+            "large-file-filled-in-bursts",
+            "a burst of writes goes to chunks that do not exist yet: their allocations do not wait for each other",
+            filled_in_bursts as Script,
         ),
     ]
 }
@@ -286,5 +291,39 @@ fn unused_chunks_on_dead_server(mutant: Option<&str>) -> Result<(), String> {
     let taken = c.driver.world.now() - begun;
     ensure(taken < 3 * S, format!("200 requests have taken {} ms", taken / MS))?;
     c.driver.world.power_on(host);
+    c.driver.finish()
+}
+
+fn filled_in_bursts(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
+    let writer = c.clients[0];
+    // The burst goes to the hole between these two.
+    for chunk in [0, DEPTH + 1] {
+        c.driver.bytes(writer, FILE, write_to(chunk))?;
+    }
+    let requested = Rc::new(RefCell::new(BTreeSet::new()));
+    let (seen, replies) = (requested.clone(), Cell::new(0));
+    // The first allocation may be requested before the other writes have arrived.
+    c.driver.rule_count(move |m| {
+        match m.msg {
+            Msg::ToMds(ToMds::Map { first, allocate: true, .. }) if replies.get() < 2 => {
+                seen.borrow_mut().insert(*first);
+            }
+            Msg::FromMds(FromMds::Mapped { .. }) => replies.set(replies.get() + 1),
+            _ => {}
+        }
+        false
+    });
+    let mut writes = Vec::new();
+    for chunk in 1..=DEPTH {
+        writes.push(c.driver.begin(writer, AppOp::Bytes { file: FILE, op: write_to(chunk) })?);
+    }
+    for write in writes {
+        c.driver.wait(write)?;
+    }
+    let count = requested.borrow().len() as u64;
+    ensure(count == DEPTH, format!("only {count} allocations were requested before the second reply"))?;
+    let reader = c.clients[1];
+    (0..=DEPTH + 1).try_for_each(|chunk| expect_content(&mut c, reader, chunk))?;
     c.driver.finish()
 }
