@@ -194,7 +194,7 @@ pub fn run<T>(a: &DevOptions, on_event: &dyn Fn(Event<'_>), on_ready: impl FnOnc
     }
     let kept = on_ready(Ready { cluster: &at, dir: &dir, address: host_address(base, 1, 0).ip() });
     while !stop() {
-        link.poll(Duration::from_millis(10))?;
+        link.poll(Duration::from_millis(50))?;
         link.take_completed();
         children.supervise(Some(&mut link))?;
     }
