@@ -34,6 +34,10 @@ impl AlignedBuf {
     fn is_page(len: usize) -> bool {
         len > PAGE / 2 && len <= PAGE
     }
+    /// Whether a buffer of this length is reused from the pool for bulk transfers.
+    pub fn is_large(len: usize) -> bool {
+        large::is_large(len)
+    }
     /// Allocates `len` bytes that are either zero or left over from an earlier buffer. The caller must overwrite all of
     /// them before they are read.
     pub fn unwritten(len: usize) -> AlignedBuf {

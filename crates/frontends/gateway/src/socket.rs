@@ -17,6 +17,9 @@ use std::time::Duration;
 const KEEP_IDLE: Duration = Duration::from_secs(30);
 const KEEP_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_COUNT: u32 = 6;
+/// A Unix socket's buffer does not grow by itself. With the default, a reply of 1 MiB needs five wake-ups on each side. The
+/// kernel doubles this value.
+const UNIX_SEND_BUFFER: usize = 512 << 10;
 
 /// A listening socket. Dropping it and all its clones removes a Unix socket's file.
 #[derive(Debug)]
@@ -93,6 +96,9 @@ impl Listener {
             sockopt::set_tcp_keepidle(&fd, KEEP_IDLE)?;
             sockopt::set_tcp_keepintvl(&fd, KEEP_INTERVAL)?;
             sockopt::set_tcp_keepcnt(&fd, KEEP_COUNT)?;
+        } else if sockopt::set_socket_send_buffer_size_force(&fd, UNIX_SEND_BUFFER).is_err() {
+            // Without `CAP_NET_ADMIN`, the kernel applies the limit `net.core.wmem_max`.
+            sockopt::set_socket_send_buffer_size(&fd, UNIX_SEND_BUFFER)?;
         }
         Ok(Some(Stream { fd, peer }).filter(|stream| self.cutoff.as_ref().is_none_or(|cutoff| cutoff.admits(stream))))
     }

@@ -8,6 +8,7 @@ use crate::{Devices, Plug, identity};
 use block::{Access, Backend, DirtyBitmaps, Event, Handle, Interruption, Request, Tag, User};
 use gateway::{LocalFiles, Storage};
 use host::node::Effects;
+use host::run_queue::RunQueue;
 use session::link::Link;
 use session::rediscovery::ClientRediscovery;
 use std::io;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use types::snapshots::StoreId;
 use types::{Nanos, NodeId};
-use volume::{Identity, LoadMeter, Owner, Volumes};
+use volume::{Batching, Identity, LoadMeter, Owner, Volumes};
 use wire::volume::VolumeEvent;
 use wire::volume::attachment::WriterId;
 use wire::volume::status::{REPORTED_VOLUMES_MAX, StatusRequest};
@@ -28,6 +29,8 @@ pub struct VolumeStack {
     sessions_lost: u64,
     /// It is above all layers, so that it counts neither more requests nor less time than the guest does.
     meter: LoadMeter,
+    batching: Batching,
+    run_queue: RunQueue,
     damage_warnings: Option<DamageWarnings>,
     rediscovery: ClientRediscovery,
 }
@@ -64,6 +67,8 @@ impl VolumeStack {
             top: plug(devices),
             sessions_lost: 0,
             meter: LoadMeter::default(),
+            batching: Batching::default(),
+            run_queue: RunQueue::default(),
             damage_warnings: None,
             rediscovery,
         }
@@ -191,7 +196,9 @@ impl Backend for VolumeStack {
         self.top.dirty_bitmaps(name)
     }
     fn submit(&mut self, tag: Tag, handle: Handle, request: Request) {
-        self.meter.on_submitted(self.link.event_loop().now(), tag, handle, &request);
+        if let Some(measured) = self.meter.on_submitted(self.link.event_loop().now(), tag, handle, &request) {
+            self.batching.on_submitted(measured);
+        }
         self.top.submit(tag, handle, request);
     }
     fn close(&mut self, handle: Handle) {
@@ -217,7 +224,9 @@ impl Backend for VolumeStack {
                 }
                 Event::Completed { tag, result } => {
                     let now = *now.get_or_insert_with(|| self.link.event_loop().now());
-                    self.meter.on_completed(now, *tag, result.is_ok());
+                    if let Some((measured, latency)) = self.meter.on_completed(now, *tag, result.is_ok()) {
+                        self.batching.on_completed(now, measured, latency);
+                    }
                 }
                 _ => {}
             }
@@ -246,6 +255,11 @@ impl Storage for VolumeStack {
         self.rediscovery.tick(self.link.event_loop());
         let until_due = Duration::from_nanos(self.top.devices().deadline().min(self.meter.deadline()).since(now).0);
         let limit = if self.top.has_output() { Duration::ZERO } else { limit.min(until_due) };
+        if !limit.is_zero()
+            && let Some(pause) = self.batching.pause(now, || self.run_queue.has_spare_cpu())
+        {
+            std::thread::sleep(Duration::from_nanos(pause.0));
+        }
         self.link.event_loop().turn(Some(limit)).map_err(io::Error::other)?;
         self.collect_results();
         Ok(())

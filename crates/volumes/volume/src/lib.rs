@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod attachment;
+mod batching;
 mod claims;
 mod directory;
 mod handles;
@@ -20,6 +21,7 @@ pub mod stores;
 mod tracking;
 
 pub use attachment::is_session_end;
+pub use batching::{Batching, Measured};
 pub use claims::{Identity, is_served};
 pub use identity::{IDENTITY_XATTR, decode_identity, encode_identity};
 pub use limits::Limits;

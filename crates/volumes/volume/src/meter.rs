@@ -1,5 +1,6 @@
 //! Measures the requests to each volume as its guest sees them, for the reports to the leader.
 
+use crate::Measured;
 use crate::requests::transferred_bytes;
 use block::{Handle, Request, Tag};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,20 +81,24 @@ impl LoadMeter {
         self.handles.remove(&handle);
     }
 
-    pub fn on_submitted(&mut self, now: Nanos, tag: Tag, handle: Handle, request: &Request) {
-        let Some(&ino) = self.handles.get(&handle) else { return };
+    /// Returns the request if it is measured.
+    pub fn on_submitted(&mut self, now: Nanos, tag: Tag, handle: Handle, request: &Request) -> Option<Measured> {
+        let ino = *self.handles.get(&handle)?;
         let work = match request {
-            Request::Extents { .. } => return,
+            Request::Extents { .. } => return None,
             Request::Read { .. } => Work::Read,
             Request::Flush => Work::Flush,
             _ => Work::Write,
         };
         self.since.get_or_insert(now);
-        self.unanswered.insert(tag, Started { ino, at: now, work, bytes: transferred_bytes(request).unwrap_or(0) });
+        let bytes = transferred_bytes(request).unwrap_or(0);
+        let replaced = self.unanswered.insert(tag, Started { ino, at: now, work, bytes });
+        replaced.is_none().then_some(Measured { work, bytes })
     }
 
-    pub fn on_completed(&mut self, now: Nanos, tag: Tag, has_succeeded: bool) {
-        let Some(Started { ino, at, work, bytes }) = self.unanswered.remove(&tag) else { return };
+    /// Returns the request and its latency if it is measured.
+    pub fn on_completed(&mut self, now: Nanos, tag: Tag, has_succeeded: bool) -> Option<(Measured, Nanos)> {
+        let Started { ino, at, work, bytes } = self.unanswered.remove(&tag)?;
         let interval = self.intervals.entry(ino).or_default();
         interval.add_latency(now.since(at).0 / 1000);
         let load = &mut interval.load;
@@ -104,6 +109,7 @@ impl LoadMeter {
             }
             _ => {}
         }
+        Some((Measured { work, bytes }, now.since(at)))
     }
 
     /// When the next report is due.
@@ -150,8 +156,8 @@ mod tests {
             let count = 1 + rng.below(2000);
             let mut latencies = Vec::from_iter((0..count).map(|_| rng.below(4_000_000) >> rng.below(16)));
             latencies.sort_unstable();
-            (0..count).for_each(|tag| meter.on_submitted(Nanos::ZERO, tag, HANDLE, &READ));
-            (0..).zip(&latencies).for_each(|(tag, micros)| meter.on_completed(Nanos(micros * 1000), tag, true));
+            (0..count).for_each(|tag| _ = meter.on_submitted(Nanos::ZERO, tag, HANDLE, &READ));
+            (0..).zip(&latencies).for_each(|(tag, micros)| _ = meter.on_completed(Nanos(micros * 1000), tag, true));
             let [(VOLUME, load)] = meter.take_report(REPORT_INTERVAL)[..] else { panic!("seed {seed}") };
             assert_eq!((load.reads, load.read_bytes, load.total_latency), (count, count * 512, latencies.iter().sum()));
             let exact = latencies[(count - 1 - count / 100) as usize];
@@ -162,8 +168,8 @@ mod tests {
     #[test]
     fn one_hanging_request_shows_until_it_ends() {
         let (mut meter, at) = (meter(), Nanos::from_secs);
-        (0..=1000).for_each(|tag| meter.on_submitted(at(0), tag, HANDLE, &READ));
-        (1..=1000).for_each(|tag| meter.on_completed(at(0), tag, true));
+        (0..=1000).for_each(|tag| _ = meter.on_submitted(at(0), tag, HANDLE, &READ));
+        (1..=1000).for_each(|tag| _ = meter.on_completed(at(0), tag, true));
         assert_eq!(meter.take_report(at(4)), []);
         // This report is late by a whole interval.
         let (_, load) = meter.take_report(at(10))[0];
