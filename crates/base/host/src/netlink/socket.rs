@@ -21,6 +21,11 @@ impl Socket {
         Socket::open(None)
     }
 
+    /// Opens a socket for sock_diag(7).
+    pub fn sock_diag() -> io::Result<Socket> {
+        Socket::open(Some(net::netlink::SOCK_DIAG))
+    }
+
     pub(crate) fn open(protocol: Option<Protocol>) -> io::Result<Socket> {
         Ok(Socket(net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?))
     }

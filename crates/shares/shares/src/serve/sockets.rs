@@ -1,15 +1,13 @@
 //! Lists the host's TCP sockets.
 
-use host::netlink::{u16_at, u32_at};
-use rustix::io::retry_on_intr;
-use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink};
+use host::netlink::{Socket, u16_at};
+use rustix::net::AddressFamily;
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 /// From `linux/netlink.h`, `linux/sock_diag.h` and `netinet/in.h`.
-const HEADER_LEN: usize = 16;
-const DUMP_REQUEST: u16 = 0x301;
+const DUMP: u16 = 0x300;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const IPPROTO_TCP: u8 = 6;
 
@@ -38,29 +36,11 @@ fn parse_reply(body: &[u8], family: AddressFamily) -> Option<Ends> {
 
 /// Asks sock_diag(7) for the sockets of a port.
 fn dump(family: AddressFamily, port: u16, state: State) -> io::Result<Vec<Ends>> {
-    let socket =
-        net::socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG))?;
     // A `struct inet_diag_req_v2`.
     let states = 1u32 << state as u32;
     let query = [&[family.as_raw() as u8, IPPROTO_TCP, 0, 0][..], &states.to_ne_bytes(), &port.to_be_bytes(), &[0; 46]];
-    let query = query.concat();
-    let length = (HEADER_LEN + query.len()) as u32;
-    let header = [&length.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY.to_ne_bytes(), &DUMP_REQUEST.to_ne_bytes(), &[0; 8]];
-    retry_on_intr(|| net::send(&socket, &[header.concat(), query.clone()].concat(), SendFlags::empty()))?;
-    let (mut all, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
-    loop {
-        let (count, _) = retry_on_intr(|| net::recv(&socket, &mut buffer[..], RecvFlags::empty()))?;
-        let mut rest = &buffer[..count];
-        while let Some(length) = u32_at(rest, 0) {
-            let body = rest.get(HEADER_LEN..length as usize).ok_or(ErrorKind::InvalidData)?;
-            // Any other message ends the dump, and starts with its error.
-            if u16_at(rest, 4) != Some(SOCK_DIAG_BY_FAMILY) {
-                return if u32_at(body, 0) == Some(0) { Ok(all) } else { Err(ErrorKind::Unsupported.into()) };
-            }
-            all.extend(parse_reply(body, family));
-            rest = rest.get((length as usize).next_multiple_of(4)..).unwrap_or_default();
-        }
-    }
+    let replies = Socket::sock_diag()?.request(SOCK_DIAG_BY_FAMILY, DUMP, &query.concat())?;
+    Ok(replies.iter().filter_map(|body| parse_reply(body, family)).collect())
 }
 
 /// Parses an address of `/proc/net/tcp` or `tcp6`, which consists of 32-bit words in the host's byte order.
