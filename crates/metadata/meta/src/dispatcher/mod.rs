@@ -62,9 +62,6 @@ use wire::load::ResourceUsage;
 use wire::paths::Ip;
 use workers::Stage;
 
-/// The interval between the leader's sweeps.
-const SWEEP_INTERVAL: Nanos = Nanos::from_millis(50);
-
 /// A metadata server.
 pub struct MetaServer {
     cx: Context,
@@ -85,6 +82,7 @@ pub struct MetaServer {
     risks: RiskAssessor,
     monitor: Monitor,
     leader: Leader,
+    /// The leader sweeps once per Raft tick, in the same wake-up.
     next_sweep: Nanos,
     budgets: Budgets,
     spacing: Spacing,
@@ -326,7 +324,7 @@ impl MetaServer {
             self.drive_consensus(fx);
         } else if self.is_leader() && self.cx.now >= self.next_sweep && may_sweep {
             self.spacing.is_long_turn |= full_scan_batch(self.cx.state.counts().chunks) > FULL_SCAN_BATCH_MIN;
-            self.next_sweep = self.cx.now + SWEEP_INTERVAL;
+            self.next_sweep = self.log.next_tick();
             self.sweep(fx);
         }
     }

@@ -158,6 +158,10 @@ impl RaftLog {
         ticks > 0
     }
 
+    pub fn next_tick(&self) -> Nanos {
+        self.next_tick
+    }
+
     /// Returns when [`Self::tick`] or [`Self::poll`] is due.
     pub fn deadline(&self) -> Nanos {
         self.next_tick.min(self.spare_followers.deadline())
