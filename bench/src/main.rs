@@ -47,6 +47,9 @@ enum Command {
     /// Random writes to thin volumes, clones and volumes with snapshots: rate and bytes written, also for Ceph RBD and Vitastor.
     #[command(name = "guest-disks", after_help = compare::guest_disks::HELP)]
     GuestDisks(Flags),
+    /// Reads and writes of a volume compared with Vitastor and an earlier release, and long runs on thin volumes.
+    #[command(name = "volume-speed", after_help = compare::guest_disks::speed::HELP)]
+    VolumeSpeed(Flags),
     /// CPU and memory usage of an idle cluster.
     #[command(name = "idle-usage")]
     IdleUsage(Flags),
@@ -98,6 +101,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::Encryption(flags) => run_test(name, flags, encryption::run),
         Command::ErasureCoding(flags) => run_test(name, flags, compare::erasure_coding::run),
         Command::GuestDisks(flags) => run_test(name, flags, compare::guest_disks::run),
+        Command::VolumeSpeed(flags) => run_test(name, flags, compare::guest_disks::speed::run),
         Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
         Command::Locks(flags) => run_test(name, flags, locks::run),
         Command::NativeSnapshots(flags) => run_test(name, flags, compare::native_snapshots::run),

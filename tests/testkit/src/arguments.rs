@@ -22,7 +22,7 @@ pub struct Arguments {
     pub only: Vec<String>,
     /// Mount options, for tests that mount the file system themselves.
     pub options: String,
-    /// The binary to package, for `first-year`.
+    /// The binary to package, for `first-year`, or to compare with, for `volume-speed`.
     pub program: Option<PathBuf>,
     /// Whether to keep the work directory after success.
     pub keep: bool,
@@ -53,7 +53,7 @@ pub struct Flags {
     /// Mount options, for tests that mount the file system themselves.
     #[arg(long = "options", value_name = "MOUNT-OPTIONS")]
     options: Option<String>,
-    /// Package this pstorage binary instead of building one, in `first-year`.
+    /// Package this pstorage binary instead of building one, in `first-year`. `volume-speed` compares with it.
     #[arg(long = "program", value_name = "FILE")]
     program: Option<PathBuf>,
     /// Keep the work directory after success.

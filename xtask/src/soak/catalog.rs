@@ -243,6 +243,7 @@ pub const BENCHMARKS: &[Soak] = &[
     bench("bench-encryption", "encryption").short("encryption --rounds 3"),
     bench("bench-erasure-coding", "erasure-coding").short("erasure-coding --rounds 1"),
     bench("bench-guest-disks", "guest-disks").short("guest-disks --rounds 1 --seconds 60"),
+    bench("bench-volume-speed", "volume-speed").short("volume-speed --rounds 1 --seconds 5"),
     bench("bench-idle-usage", "idle-usage"),
     bench("bench-locks", "locks").short("locks --rounds 1"),
     bench("bench-native-snapshots", "native-snapshots").short("native-snapshots --rounds 1"),

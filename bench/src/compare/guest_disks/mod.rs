@@ -2,10 +2,12 @@
 //!
 //! `rows` defines the disks, and `writes` measures them on each `store`, which is a `pstorage` cluster or one of the `peers`.
 //! `tables` compares the results with their targets. `sustained` is a long run with regular snapshots.
+//! `speed` is a benchmark of its own on the same stores.
 
 mod peers;
 mod pstorage;
 mod rows;
+pub mod speed;
 mod store;
 mod sustained;
 mod tables;

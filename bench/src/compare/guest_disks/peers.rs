@@ -40,6 +40,9 @@ impl Store for Ceph {
     fn access(&self, volume: &str) -> FileAccess<'_> {
         self.named_image(volume)
     }
+    fn processes(&mut self) -> Result<Vec<Pid>> {
+        Ok(System::processes(self))
+    }
     fn settle(&mut self) -> Result<u64> {
         wait_for_osds(self, "ceph-osd")
     }
@@ -90,6 +93,9 @@ impl Store for VitastorStore {
     }
     fn max_writes(&self) -> u64 {
         self.capacity_mib * OBJECTS_PER_MIB
+    }
+    fn processes(&mut self) -> Result<Vec<Pid>> {
+        Ok(self.cluster.processes())
     }
     fn settle(&mut self) -> Result<u64> {
         wait_for_osds(&self.cluster, "vitastor-osd")

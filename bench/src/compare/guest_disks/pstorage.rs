@@ -31,7 +31,12 @@ pub struct Pstorage {
 impl Pstorage {
     /// Starts a cluster in the new directory `dir`.
     pub fn start(dir: &Path, durability: &'static str) -> Result<Pstorage> {
-        let mut cluster = ManualCluster::new(dir, &std::env::current_exe()?.with_file_name("pstorage"))?;
+        Pstorage::start_program(&std::env::current_exe()?.with_file_name("pstorage"), dir, durability)
+    }
+
+    /// Like [`Self::start`], with another binary.
+    pub fn start_program(program: &Path, dir: &Path, durability: &'static str) -> Result<Pstorage> {
+        let mut cluster = ManualCluster::new(dir, program)?;
         cluster.add_mds(1, "-I --replicas 3:2")?;
         (2..=METADATA_SERVERS).try_for_each(|n| cluster.add_mds(n, ""))?;
         for name in CHUNK_SERVERS {
@@ -44,12 +49,8 @@ impl Pstorage {
         Ok(Pstorage { cluster, durability, fetched: 0 })
     }
 
-    /// Fails if a replica is missing, or has been resynced since the cluster settled. Either changes the work of the servers.
-    pub fn check_replicas(&self) -> Result<()> {
-        let status = self.cluster.json("status")?;
-        ensure!(is_fully_replicated(&status), "a replica was missing during the load: {}", status["warnings"]);
-        ensure!(fetched(&status)? == self.fetched, "a resync ran during the load");
-        Ok(())
+    fn pid(&mut self, name: &str) -> Result<Pid> {
+        Ok(Pid::from_raw(self.cluster.process(name)?.pid().cast_signed()))
     }
 
     /// Stops the chunk servers cleanly. Returns the bytes that they have written since they started.
@@ -92,9 +93,19 @@ impl Store for Pstorage {
     fn access(&self, volume: &str) -> FileAccess<'_> {
         FileAccess::Nbd(format!("nbd+unix:///{volume}?socket={}", self.cluster.path("nbd.sock").display()))
     }
+    fn check_replicas(&self) -> Result<()> {
+        let status = self.cluster.json("status")?;
+        ensure!(is_fully_replicated(&status), "a replica was missing during the load: {}", status["warnings"]);
+        ensure!(fetched(&status)? == self.fetched, "a resync ran during the load");
+        Ok(())
+    }
+    fn processes(&mut self) -> Result<Vec<Pid>> {
+        let metadata_servers = (1..=METADATA_SERVERS).map(|n| format!("mds{n}"));
+        let others = CHUNK_SERVERS.into_iter().chain(["nbd"]).map(String::from);
+        metadata_servers.chain(others).map(|name| self.pid(&name)).collect()
+    }
     fn settle(&mut self) -> Result<u64> {
-        let mut pid = |name| anyhow::Ok(Pid::from_raw(self.cluster.process(name)?.pid().cast_signed()));
-        let pids = CHUNK_SERVERS.into_iter().map(&mut pid).collect::<Result<Vec<_>>>()?;
+        let pids = CHUNK_SERVERS.into_iter().map(|name| self.pid(name)).collect::<Result<Vec<_>>>()?;
         self.cluster.wait_status("all replicas", is_fully_replicated)?;
         let written = wait_until_idle(&pids, IDLE_INTERVAL)?;
         self.fetched = fetched(&self.cluster.wait_status("all replicas", is_fully_replicated)?)?;

@@ -60,6 +60,12 @@ pub trait Store {
     fn max_writes(&self) -> u64 {
         u64::MAX
     }
+    /// Fails if a replica is missing, or has been resynced since the system settled. Either changes the work of the servers.
+    fn check_replicas(&self) -> Result<()> {
+        Ok(())
+    }
+    /// The servers, and the gateway if there is one.
+    fn processes(&mut self) -> Result<Vec<Pid>>;
     /// Waits until the system is ready for a measurement. Returns the count of bytes that its servers have written.
     fn settle(&mut self) -> Result<u64>;
     /// Completes the work that the writes to `volume` have deferred. Returns the same count as [`Self::settle`].
