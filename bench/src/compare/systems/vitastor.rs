@@ -43,7 +43,7 @@ impl Vitastor {
     /// Starts Vitastor with an empty pool that has space for `mib` MiB.
     pub fn start_empty(work_dir: &Path, mib: u64) -> Result<Vitastor> {
         let monitor = find_monitor()?;
-        packages::install(&["etcd-server", "etcd-client"])?;
+        packages::install(&["etcd-server", "etcd-client", "lp-solve"])?;
         let (sandbox, etcd) = (Sandbox::new(VITASTOR, work_dir, &[])?, etcd());
         let spawn = |line: String| sandbox.spawn("sh", &["-c", &format!("exec {line}")]);
         let urls = format!("--listen-client-urls http://{etcd} --advertise-client-urls http://{etcd}");
