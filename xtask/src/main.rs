@@ -15,6 +15,7 @@ mod docs;
 mod fuzz;
 mod launch;
 mod layers;
+mod plurals;
 #[cfg(test)]
 #[allow(dead_code)]
 #[path = "../../tests/testkit/src/prerequisite.rs"]

@@ -10,6 +10,7 @@ use session::link::Link;
 use std::collections::BTreeSet;
 use std::fmt;
 use terminal::units;
+use types::plural;
 use types::{CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, InodeId, LayoutChange};
 use wire::names::{FileKind, MetaOp, MetaOutcome};
 use wire::status::CsReport;
@@ -230,15 +231,20 @@ pub(crate) fn warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<
             if norm - running == 1 { "1 is missing".to_owned() } else { format!("{} are missing", norm - running) };
         let writes = if running < min { format!("; files cannot grow until {min} are running") } else { String::new() };
         warnings.push(format!(
-            "{norm} replicas are requested but only {running} chunk servers are running ({missing}); the \
-             remaining replicas will be created when more servers join{writes}"
+            "{} requested but only {} running ({missing}); the \
+             remaining replicas will be created when more servers join{writes}",
+            plural::phrase(norm, "replica is", "replicas are"),
+            plural::phrase(running, "chunk server is", "chunk servers are")
         ));
     }
     let (tier, on_tier) = (l.tier, alive().filter(|c| c.site.tier == l.tier).count());
     if change.tier.is_some() && on_tier < norm {
         warnings.push(format!(
-            "{norm} replicas are requested but only {on_tier} chunk servers of tier {tier} are running; the \
-             remaining replicas will move to that tier when you add servers with `cs create -t {tier}`"
+            "{} requested but only {} of tier {tier} {} running; the \
+             remaining replicas will move to that tier when you add servers with `cs create -t {tier}`",
+            plural::phrase(norm, "replica is", "replicas are"),
+            plural::count(on_tier, "chunk server"),
+            plural::select(on_tier, "is", "are")
         ));
     }
     if let Some(domain) = change.failure_domain.filter(|domain| *domain as u8 > FailureDomain::Host as u8) {
@@ -248,10 +254,11 @@ pub(crate) fn warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<
             .len();
         if domains < norm {
             warnings.push(format!(
-                "{norm} replicas are requested but the running chunk servers span only {domains} {}(s), so \
+                "{} requested but the running chunk servers span only {}, so \
                  some replicas will share one; write ROOM.ROW.RACK to /etc/pstorage/location on each host \
                  and restart its chunk servers",
-                domain.name()
+                plural::phrase(norm, "replica is", "replicas are"),
+                plural::count(domains, domain.name())
             ));
         }
     }

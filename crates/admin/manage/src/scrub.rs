@@ -10,6 +10,7 @@ use session::link::Link;
 use session::monitor::Monitor;
 use std::time::{Duration, Instant};
 use types::CsId;
+use types::plural;
 use wire::admin::AffectedFile;
 use wire::integrity::ScrubStats;
 use wire::status::{ClusterReport, CsReport};
@@ -100,8 +101,8 @@ fn describe(link: &Link, report: &ClusterReport, run: u64) -> anyhow::Result<Scr
     // A leader of release 0.1 does not list the files.
     ensure!(
         metadata.is_some() || report.offline == 0,
-        "{} chunks have no reachable replica; see `pstorage status`",
-        report.offline
+        "{} no reachable replica; see `pstorage status`",
+        plural::phrase(report.offline, "chunk has", "chunks have")
     );
     let (unreadable, missing) = (metadata.map(|status| status.unreadable).unwrap_or_default(), missing(report, run));
     let servers = report.cs.iter().map(|server| (server.id, server.integrity)).collect();

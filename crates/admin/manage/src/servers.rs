@@ -15,6 +15,7 @@ use session::{bail_as, ensure_as};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use terminal::units;
+use types::plural;
 use volume_admin::budget::guard::{Accuracy, Need, Work};
 use volume_admin::budget::{self, Estimate};
 use wire::names::{MetaError, MetaOp};
@@ -232,9 +233,9 @@ fn need_of_removal(report: &SpaceReport, ids: &[CsId], new: Option<&NewDisk>) ->
         let tier = old.site.as_ref().map_or(0, |site| site.tier);
         with_new_server(report, host, &Site { tier, ..on_host.unwrap_or_default() }, *bytes)
     });
-    let plural = if ids.len() == 1 { "" } else { "s" };
+    let servers = plural::select(ids.len(), "server", "servers");
     Some(Need {
-        action: format!("removing chunk server{plural} {}", format_ids(ids)),
+        action: format!("removing chunk {servers} {}", format_ids(ids)),
         work: Work::Removal,
         accuracy: Accuracy::About,
         estimate: Estimate::for_removal(with_new.as_ref().unwrap_or(report), ids),
@@ -284,17 +285,13 @@ fn explain_refusal(
             format!("cluster `{name}` has no chunk server {}; `pstorage -c {name} status` lists its servers", cs.0)
         }
         MetaError::TooFewCs if shards > 0 => format!(
-            "cannot remove chunk server {}: stripes need up to {shards} failure domains, and files need {} replicas on \
-             separate hosts, but too few would remain with the {run} other chunk servers. Add one first with `pstorage -c \
-             {name} cs create -r DIR`, set a scheme with fewer shards, or use -f to leave on it what cannot be moved yet",
-            cs.0, r.norm
-        ),
+            "cannot remove chunk server {}: stripes need up to {shards} failure domains, and files need {} on \
+             separate hosts, but too few would remain with the {}. Add one first with `pstorage -c \
+             {name} cs create -r DIR`, set a scheme with fewer shards, or use -f to leave on it what cannot be moved yet", cs.0, plural::count(r.norm, "replica"), plural::count(run, "other chunk server")),
         MetaError::TooFewCs => format!(
-            "cannot remove chunk server {}: files need {} replicas on separate hosts, but only {run} other \
-             chunk servers are running. Add one first with `pstorage -c {name} cs create -r DIR`, or use -f to \
-             leave the replicas that cannot be moved on it until they can",
-            cs.0, r.norm
-        ),
+            "cannot remove chunk server {}: files need {} on separate hosts, but only \
+             {} running. Add one first with `pstorage -c {name} cs create -r DIR`, or use -f to \
+             leave the replicas that cannot be moved on it until they can", cs.0, plural::count(r.norm, "replica"), plural::phrase(run, "other chunk server is", "other chunk servers are")),
         MetaError::CsFull => {
             let holds = r.cs.iter().find(|c| c.id == cs).map_or(0, |c| c.allocated);
             let free: u64 = r.cs.iter().filter(stays).map(|c| c.capacity.saturating_sub(c.allocated)).sum();

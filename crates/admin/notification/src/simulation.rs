@@ -5,6 +5,7 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use types::MdsId;
+use types::plural;
 use types::rng::Rng;
 
 type Check = Result<(), String>;
@@ -117,7 +118,7 @@ impl World {
         let causes = self
             .causes
             .iter()
-            .map(|(code, level)| Cause::new(code, "", *level, &format!("{} chunks", self.time), None));
+            .map(|(code, level)| Cause::new(code, "", *level, &plural::count(self.time, "chunk"), None));
         let findings = causes.map(|cause| Finding { cause, is_consequence: false }).collect();
         Status::Known { findings, is_complete: true, own_server: Some(MdsId(index as _)) }
     }

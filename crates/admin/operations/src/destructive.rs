@@ -12,16 +12,12 @@ pub mod targets;
 pub mod volumes;
 
 use manage::ErrorKind;
+use types::plural::count;
 
 const NAMES_SHOWN: usize = 10;
 
 fn missing(what: &str) -> manage::Error {
     ErrorKind::NotFound.error(format!("{what} does not exist")).into()
-}
-
-/// Returns text such as `1 snapshot` or `2 snapshots`.
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn list(items: &[String]) -> String {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use types::plural;
 use warning_codes::WarningCode;
 
 /// Returns `None` if the leader does not list them.
@@ -210,7 +211,12 @@ pub fn details(schedule: &Schedule, now: u64) -> Vec<(&'static str, String)> {
     let start = format!(", at {:02}:{:02} UTC", definition.offset / 3600 % 24, definition.offset % 3600 / 60);
     let last = runs.last.as_ref().map(|Attempt { host, started, totals, .. }| {
         let [read, uploaded] = [totals.read, totals.uploaded].map(units::bytes);
-        let counts = format!("{} created, {} expired, {} requests", totals.created, totals.expired, totals.requests);
+        let counts = format!(
+            "{} created, {} expired, {}",
+            totals.created,
+            totals.expired,
+            plural::count(totals.requests, "request")
+        );
         format!("{} on {host}: read {read}, uploaded {uploaded}; {counts}", time(*started))
     });
     let progress = runs.last.as_ref().filter(|_| schedule.is_running).and_then(|last| last.progress.as_ref());

@@ -1,12 +1,12 @@
 //! Names the way to write to chunks that have a current replica, but fewer than their minimum.
 
 use crate::advice::{Advice, quote};
-use crate::plural::count;
 use crate::volumes::name_of;
 use crate::{Step, Warning};
 use session::monitor::Snapshot;
 use session::placements::Placement;
 use types::CsId;
+use types::plural::count;
 use warning_codes::WarningCode;
 use wire::volume::VolumeSummary;
 

@@ -1,10 +1,10 @@
 //! The output of `space`, and the part of `status` that names the largest holder of a cluster that is short of space.
 
 use crate::Verdict;
-use crate::plural::{count, select};
 use manage::space::{Amount, Breakdown, DataHolder, Part};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use types::plural::{count, select};
 use warning_codes::WarningCode;
 
 /// Names a holder in a table.

@@ -1,10 +1,11 @@
 //! The deleted volumes that can be restored, in `status` and the metrics.
 
+use crate::Verdict;
 use crate::advice::Advice;
-use crate::{Verdict, plural};
 use manage::volumes::DeletedSummary;
 use serde_json::{Value, json};
 use terminal::prometheus::Metrics;
+use types::plural;
 use warning_codes::WarningCode;
 
 fn total_size(all: &[DeletedSummary]) -> u64 {

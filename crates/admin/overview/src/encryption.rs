@@ -3,6 +3,7 @@
 use crate::{Verdict, Warning};
 use session::monitor::Snapshot;
 use terminal::prometheus::{Metrics, label};
+use types::plural;
 use warning_codes::WarningCode;
 
 /// The most servers of a kind that the warning names.
@@ -27,8 +28,8 @@ impl Servers {
         Servers { encrypted, plain }
     }
 
-    fn share(&self) -> String {
-        format!("{} of {}", self.encrypted.len(), self.encrypted.len() + self.plain.len())
+    fn share(&self, kind: &str) -> String {
+        format!("{} of {}", self.encrypted.len(), plural::count(self.encrypted.len() + self.plain.len(), kind))
     }
 
     fn name_plain(&self, kind: &str) -> Option<String> {
@@ -57,7 +58,7 @@ impl DiskEncryption {
     pub fn line(&self) -> Option<String> {
         let is_used = !(self.cs.encrypted.is_empty() && self.mds.encrypted.is_empty());
         is_used.then(|| {
-            format!("the disks of {} chunk servers and {} metadata servers", self.cs.share(), self.mds.share())
+            format!("the disks of {} and {}", self.cs.share("chunk server"), self.mds.share("metadata server"))
         })
     }
 

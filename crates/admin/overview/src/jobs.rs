@@ -1,12 +1,12 @@
 //! Background jobs in `jobs`, `status` and the dashboard.
 
-use crate::plural::count;
 use manage::jobs::{JobReport, JobState, JobStatus, JobSummary};
 use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::{compat, units};
+use types::plural;
 
 /// An error makes an idle job appear in the short listing for this long.
 const RECENT_ERROR_SECONDS: u64 = 600;
@@ -103,7 +103,7 @@ fn table(jobs: &[JobReport]) -> Table {
 fn format_eta(j: &JobReport) -> String {
     match j.eta {
         _ if j.paused => "paused".into(),
-        _ if j.stuck > 0 => format!("{} replicas are waiting for a server", j.stuck),
+        _ if j.stuck > 0 => format!("{} waiting for a server", plural::phrase(j.stuck, "replica is", "replicas are")),
         Some(seconds) => format!("about {} left", units::duration(Duration::from_secs(seconds))),
         None => "estimating".into(),
     }
@@ -117,7 +117,7 @@ pub fn line(j: &JobReport) -> String {
 /// Like [`line`], and says so if the job waits for space.
 pub fn status_line(j: &JobReport, snapshot: &Snapshot) -> String {
     match crate::space::waiting(snapshot).find(|work| work.job == j.job && !j.paused) {
-        Some(work) => line_with(j, &format!("waiting for space for {}", count(work.replicas, "replica"))),
+        Some(work) => line_with(j, &format!("waiting for space for {}", plural::count(work.replicas, "replica"))),
         None => line(j),
     }
 }

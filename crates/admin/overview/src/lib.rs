@@ -24,7 +24,6 @@ pub mod native_snapshots;
 pub mod nodes;
 pub mod page;
 mod paths;
-mod plural;
 pub mod pods;
 pub mod power_loss;
 pub mod preference;

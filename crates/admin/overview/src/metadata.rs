@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use terminal::{escape, units};
 use types::NodeId;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::admin::{AffectedFile, FileProblem, MemberStatus, MetadataStatus};
 use wire::hello::FEATURE_LEVEL;
@@ -112,7 +113,10 @@ fn check_files(advice: Advice, s: &MetadataStatus, v: &mut Verdict) {
         |problem| s.unreadable.iter().filter(|f| f.problem == problem).map(describe).collect::<Vec<_>>().join(", ");
     let list = format!("`pstorage -c {name} metadata lost` lists all files");
     if s.lost_chunks > 0 {
-        v.safe = Safety::new(Answer::No, format!("{} chunks have no usable replica", s.lost_chunks));
+        v.safe = Safety::new(
+            Answer::No,
+            format!("{} no usable replica", plural::phrase(s.lost_chunks, "chunk has", "chunks have")),
+        );
         v.healthy = false;
         let files = Some(names(FileProblem::Lost))
             .filter(|names| !names.is_empty())
@@ -186,7 +190,7 @@ pub fn lag(m: &MemberStatus) -> String {
             format!("receiving a snapshot, {} %", received.saturating_mul(100) / total.max(1))
         }
         _ if m.needs_snapshot => "needs a snapshot".into(),
-        (None, Some(entries)) => format!("{entries} entries"),
+        (None, Some(entries)) => plural::count(entries, "entry"),
         (None, None) => "unknown".into(),
     }
 }

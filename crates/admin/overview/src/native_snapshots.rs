@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use terminal::escape;
 use terminal::prometheus::Metrics;
 use types::InodeId;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::file_snapshots::FileSummary;
 
@@ -61,23 +62,20 @@ fn problems_of(file: &FileSummary, volume: Option<&String>) -> impl Iterator<Ite
         )
     });
     let damaged = (file.damaged > 0).then(|| {
+        let lost = plural::select(file.damaged, "has lost data or was taken", "have lost data or were taken");
         if volume.is_none() && file.path.is_none() {
             return format!(
-                "{} snapshots of the deleted file with inode {} have lost data or were taken of data that has, so their clones may show \
+                "{} of the deleted file with inode {} {lost} of data that has, so clones may show \
                  wrong content; `pstorage volume retained` lists the clones. Delete each damaged one, or check it and run \
-                 `pstorage volume flatten` and `volume clear-damage`",
-                file.damaged, file.ino
-            );
+                 `pstorage volume flatten` and `volume clear-damage`", plural::count(file.damaged, "snapshot"), file.ino);
         }
         let clear = match volume {
             Some(name) => format!("volume clear-damage {name}"),
             None => format!("metadata clear-damage {}", quote(file.path.as_deref().unwrap_or_default())),
         };
         format!(
-            "{} snapshots of {subject} have lost data or were taken of data that has, so they and their clones may show wrong content; {listing} marks them. \
-             Check the content, run `pstorage {clear}`, and delete the snapshots",
-            file.damaged
-        )
+            "{} of {subject} {lost} of data that has, so reads and clones may show wrong content; {listing} marks the damage. \
+             Check the content, run `pstorage {clear}`, and delete the snapshots", plural::count(file.damaged, "snapshot"))
     });
     [
         (WarningCode::SnapshotSchedule, failed),
@@ -138,7 +136,11 @@ impl NativeSnapshots {
     /// Returns a summary line, unless there is nothing to show.
     pub fn line(&self) -> Option<String> {
         let NativeSnapshots { snapshots, clones, trimming, .. } = *self;
-        let freeing = if trimming > 0 { format!("; freeing space in {trimming} files") } else { String::new() };
+        let freeing = if trimming > 0 {
+            format!("; freeing space in {}", plural::count(trimming, "file"))
+        } else {
+            String::new()
+        };
         (snapshots > 0 || clones + trimming > 0).then(|| format!("{snapshots} native; clones: {clones}{freeing}"))
     }
 
@@ -156,12 +158,15 @@ impl NativeSnapshots {
             if let more @ 1.. = self.problems(code).skip(WARNINGS_MAX).count() {
                 verdict.warn(Warning::new(
                     code,
-                    format!("{more} more files have this problem; `status --json` lists them"),
+                    format!(
+                        "{} this problem; `status --json` lists them",
+                        plural::phrase(more, "more file has", "more files have")
+                    ),
                 ));
             }
         }
         if let count @ 1.. = self.problems(WarningCode::SnapshotsFull).count() {
-            verdict.limit(&format!("writes to {count} files with full snapshots fail"));
+            verdict.limit(&format!("writes to {} with full snapshots fail", plural::count(count, "file")));
         }
     }
 

@@ -9,6 +9,7 @@ use session::leader::explain_delay;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::coordination::query::{FenceDelay, NodeInfo, NodeState, Overview};
 
@@ -89,10 +90,10 @@ pub fn summary(o: &Overview) -> String {
     let unconfirmed = detail(o.nodes.iter().filter(|node| is_unconfirmed(node)).count() as u64, "unconfirmed");
     let silent = detail(o.nodes.iter().filter(|node| is_silent(o, node)).count() as u64, "not responding");
     format!(
-        "{}{silent}{unconfirmed}; {} service groups{changing}, {} locks{waiting}",
+        "{}{silent}{unconfirmed}; {}{changing}, {}{waiting}",
         states.join(", "),
-        o.groups,
-        o.locks
+        plural::count(o.groups, "service group"),
+        plural::count(o.locks, "lock")
     )
 }
 

@@ -12,6 +12,7 @@ use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::prometheus::Metrics;
 use types::CsId;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::admin::{AffectedFile, FileProblem};
 use wire::power_loss::{WRITE_INTENTS_LEVEL, WaitingChunks};
@@ -98,12 +99,16 @@ fn check_stalled(advice: Advice, verdict: &mut Verdict) {
     }
     let mut unreadable = metadata.iter().flat_map(|status| &status.unreadable);
     if verdict.safe.answer != Answer::No && unreadable.all(|file| file.problem != FileProblem::Offline) {
-        let details = format!("{} chunks have replicas on running servers, but may lack writes", report.offline);
+        let details = format!(
+            "{} on running servers, but may lack writes",
+            plural::phrase(report.offline, "chunk has replicas", "chunks have replicas")
+        );
         verdict.safe = Safety::new(Answer::Unknown, details);
     }
     let finding = format!(
-        "I/O to {chunks} chunks waits after a power loss. The replicas on the running servers may lack the last writes, and chunk \
+        "I/O to {} waits after a power loss. The replicas on the running servers may lack the last writes, and chunk \
          servers {} have not returned",
+        plural::count(chunks, "chunk"),
         format_ids(&servers)
     );
     let give_up = Step::GiveUp(servers.clone());
@@ -131,12 +136,15 @@ pub(crate) fn evaluate(advice: Advice, verdict: &mut Verdict) {
         if verdict.safe.answer != Answer::No {
             verdict.safe = Safety::new(
                 Answer::Unknown,
-                format!("{chunks} chunks have all flushed writes, but may lack later ones"),
+                format!(
+                    "{} all flushed writes, but may lack later ones",
+                    plural::phrase(chunks, "chunk has", "chunks have")
+                ),
             );
         }
     }
     if report.offline == 0 {
-        verdict.limit(&format!("reads and writes of {chunks} chunks wait after a power loss"));
+        verdict.limit(&format!("reads and writes of {} wait after a power loss", plural::count(chunks, "chunk")));
     }
     verdict.healthy = false;
     verdict.warnings.extend(combine(all).iter().map(|waiting| warning(advice, waiting)));

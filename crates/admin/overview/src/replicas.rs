@@ -1,7 +1,6 @@
 //! The warnings of a cluster that `init` has created, and whose data has fewer replicas than it should.
 
 use crate::advice::Advice;
-use crate::plural::count;
 use crate::step::Replicas;
 use crate::{Step, Verdict, Warning};
 use manage::hosts::Policy;
@@ -9,6 +8,7 @@ use manage::hosts::replicas::{self, Obstacle, Rise};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::units;
+use types::plural::count;
 use warning_codes::WarningCode;
 use wire::jobs::Job;
 use wire::sites::SitesReport;

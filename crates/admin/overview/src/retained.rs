@@ -1,12 +1,13 @@
 //! Retained data in `volume retained`, `status` and the metrics, and the bases that are less redundant than their clones.
 
-use crate::{Verdict, Warning, plural};
+use crate::{Verdict, Warning};
 use manage::layout::FailureDomain;
 use manage::retained::{BaseSummary, RetainedFile, label, volume_name};
 use session::monitor::Snapshot;
 use terminal::prometheus::Metrics;
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use types::plural;
 use warning_codes::WarningCode;
 use wire::bases::BASES_LEVEL;
 
@@ -78,7 +79,10 @@ impl Retained {
         if let more @ 1.. = self.less_redundant.len().saturating_sub(WARNINGS_MAX) {
             verdict.warn(Warning::new(
                 WarningCode::BaseLessRedundant,
-                format!("{more} more files have this problem; `status --json` lists them"),
+                format!(
+                    "{} this problem; `status --json` lists them",
+                    plural::phrase(more, "more file has", "more files have")
+                ),
             ));
         }
     }

@@ -2,7 +2,6 @@
 
 use crate::advice::Advice;
 use crate::paths::{REPAIR_PATHS, describe_obstacle};
-use crate::plural::{count, select};
 use crate::step::{Remedy, Step};
 use crate::warning::Part;
 use crate::{Answer, Safety, Verdict, Warning};
@@ -12,6 +11,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use terminal::escape;
 use terminal::prometheus::{Metrics, label};
+use types::plural::{count, select};
 use types::{CsId, Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
 use wire::risks::{Cause, Effect, FailurePoint, NewChunks, Risks};

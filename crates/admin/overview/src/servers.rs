@@ -1,13 +1,13 @@
 //! Evaluates a leader's report on the servers, the chunks and the free space.
 
 use crate::advice::{Advice, on_host};
-use crate::plural::{count, select};
 use crate::step::{Remedy, Step};
 use crate::warning::{Part, Warning};
 use crate::{Answer, Availability, Safety, Verdict, space};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::escape;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::health::{Health, Shortage, Task};
 use wire::jobs::Job;
@@ -57,7 +57,14 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         ));
     }
     if let lost @ 1.. = r.cs.iter().map(|c| c.integrity.lost).sum::<u64>() {
-        v.safe = Safety::new(Answer::No, format!("{lost} blocks are corrupt in every replica; other data: {}", v.safe));
+        v.safe = Safety::new(
+            Answer::No,
+            format!(
+                "{} corrupt in every replica; other data: {}",
+                plural::phrase(lost, "block is", "blocks are"),
+                v.safe
+            ),
+        );
         v.healthy = false;
         let list = advice.command("event list");
         v.warn(Warning::new(
@@ -66,9 +73,13 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
         ));
     }
     if r.offline > 0 {
-        v.limit(&format!("writes to {} chunks are blocked, as are reads of {} of them", r.blocked, r.offline));
+        v.limit(&format!(
+            "writes to {} are blocked, as are reads of {} of them",
+            plural::count(r.blocked, "chunk"),
+            r.offline
+        ));
     } else if r.blocked > 0 {
-        v.limit(&format!("writes to {} chunks are blocked", r.blocked));
+        v.limit(&format!("writes to {} are blocked", plural::count(r.blocked, "chunk")));
     }
     if health.failing.iter().any(|f| f.task == Task::Takeover) {
         v.limit("some files are unavailable because a takeover keeps failing");
@@ -93,10 +104,13 @@ pub(crate) fn evaluate_servers(advice: Advice) -> Verdict {
     for c in &r.cleanups {
         let waits = match (c.servers.is_empty(), c.chunks) {
             (false, _) => {
-                let (subject, verb) = (chunk_servers(c.servers.len()), select(c.servers.len(), "has", "have"));
+                let (subject, verb) = (chunk_servers(c.servers.len()), plural::select(c.servers.len(), "has", "have"));
                 format!("{subject} {} {verb} yet to fence it", format_ids(&c.servers))
             }
-            (true, n) => format!("{n} chunks that it wrote last are being recovered"),
+            (true, n) => format!(
+                "{} being recovered",
+                plural::phrase(n, "chunk that it wrote last is", "chunks that it wrote last are")
+            ),
         };
         let finding = format!("a client has gone away (session {}) and its locks were released; {waits}", c.session.0);
         let servers = if c.servers.is_empty() { advice.unreadable_servers() } else { c.servers.clone() };
@@ -118,7 +132,7 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     // Another disk would not help sooner than the balancing does.
     let is_relieved = health.shortage.is_none() && is_being_relieved(r, &full);
     if alive < usize::from(r.min) {
-        let running = if alive == 1 { "1 chunk server is".into() } else { format!("{alive} chunk servers are") };
+        let running = plural::phrase(alive, "chunk server is", "chunk servers are");
         v.available = Availability::No(format!("{running} running, but a write needs {}", r.min));
         v.healthy = false;
         let warning =
@@ -143,7 +157,8 @@ fn check_space(advice: Advice, v: &mut Verdict) {
             Some(Shortage { needed, tier, .. }) => Warning::new(
                 WarningCode::TooFewCs,
                 format!(
-                    "a write in the last minute needed {needed} replicas on tier {tier}, which has fewer running hosts"
+                    "a write in the last minute needed {} on tier {tier}, which has fewer running hosts",
+                    plural::count(needed, "replica")
                 ),
             )
             .with_remedy(advice.add_host().after("Lower the replicas of that file or volume, or"))
@@ -160,7 +175,7 @@ fn check_space(advice: Advice, v: &mut Verdict) {
     if !full.is_empty() {
         v.healthy = false;
         let names = Vec::from_iter(full.iter().copied().map(describe)).join(", ");
-        let state = select(full.len(), "is full and refuses writes", "are full and refuse writes");
+        let state = plural::select(full.len(), "is full and refuses writes", "are full and refuse writes");
         let warning = Warning::new(WarningCode::CsFull, format!("{} {names} {state}", chunk_servers(full.len())))
             .with_subjects(
                 full.iter()
@@ -291,34 +306,54 @@ fn safety(snapshot: &Snapshot) -> Safety {
     let all = r.chunks;
     let single = match r.single {
         0 => String::new(),
-        1 => "; 1 chunk has only one reachable replica".into(),
-        n => format!("; {n} chunks have only one reachable replica"),
+        n => format!("; {} only one reachable replica", plural::phrase(n, "chunk has", "chunks have")),
     };
     if r.offline > 0 {
         return Safety::new(
             Answer::Unknown,
-            format!("{} of {all} chunks have no reachable replica{single}", r.offline),
+            format!(
+                "{} of {} no reachable replica{single}",
+                r.offline,
+                plural::phrase(all, "chunk has", "chunks have")
+            ),
         );
     } else if r.blocked > 0 {
-        let details = format!("{} of {all} chunks have fewer reachable replicas than a write needs{single}", r.blocked);
+        let details = format!(
+            "{} of {} fewer reachable replicas than a write needs{single}",
+            r.blocked,
+            plural::phrase(all, "chunk has", "chunks have")
+        );
         return Safety::new(Answer::AsFarAsKnown, details);
     }
     let details = if r.degraded > 0 {
-        format!("{} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(snapshot))
+        format!(
+            "{} of {}{}{single}",
+            r.degraded,
+            plural::phrase(all, "chunk lacks replicas", "chunks lack replicas"),
+            repair_state(snapshot)
+        )
     } else if r.standby > 0 {
-        format!("{} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
+        format!(
+            "{} of {} a replica on a server that is not responding{single}",
+            r.standby,
+            plural::phrase(all, "chunk has", "chunks have")
+        )
     } else if r.norm == 1 && r.single == all {
         return Safety::new(Answer::YesWithoutRedundancy, "every chunk has only one replica");
     } else if r.single > 0 {
-        format!("all {all} chunks have all their replicas, but a disk failure loses the {} with replicas=1", r.single)
+        format!(
+            "{} have all their replicas, but a disk failure loses the {} with replicas=1",
+            plural::all(all, "chunks"),
+            r.single
+        )
     } else {
-        format!("all {all} chunks have all their replicas")
+        format!("{} have all their replicas", plural::all(all, "chunks"))
     };
     Safety::new(Answer::Yes, details)
 }
 
 fn chunk_servers(number: usize) -> &'static str {
-    select(number, "chunk server", "chunk servers")
+    plural::select(number, "chunk server", "chunk servers")
 }
 
 /// Returns the clause that completes the sentence "N chunks lack replicas".
@@ -353,7 +388,7 @@ fn is_a_room_full(r: &ClusterReport) -> bool {
 /// Explains why writes fail with ENOSPC, if they do.
 fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     let nothing_new = |found: usize, needed| {
-        let (subject, verb) = (chunk_servers(found), select(found, "has", "have"));
+        let (subject, verb) = (chunk_servers(found), plural::select(found, "has", "have"));
         format!("no new data can be written: {found} {subject} {verb} free space, and {needed} are needed")
     };
     match (health.shortage, servers_with_space(r)) {
@@ -365,8 +400,10 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
         // A leader of an older release reports no shortage.
         (_, Some(with_space)) if with_space < usize::from(r.min) => Some(nothing_new(with_space, r.min)),
         (Some(s), _) => Some(format!(
-            "files that need {} replicas on tier {} cannot grow: {} chunk servers can take one",
-            s.needed, s.tier, s.found
+            "files that need {} on tier {} cannot grow: {} can take one",
+            plural::count(s.needed, "replica"),
+            s.tier,
+            plural::count(s.found, "chunk server")
         )),
         (None, _) if health.out_of_space.is_empty() => None,
         (None, _) => {
@@ -384,7 +421,7 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
         let raise = Step::Configure(vec![(&MAX_OFFLINE_HOSTS, hosts)]);
         let warning = Warning::new(
             WarningCode::RecoverySuspended,
-            format!("recovery is suspended because {hosts} hosts are offline"),
+            format!("recovery is suspended because {} offline", plural::phrase(hosts, "host is", "hosts are")),
         );
         let remedy = format!("Check the network; if they are permanently gone, run {}", advice.run(&raise));
         v.warn(warning.advise(remedy).with_step(raise));
@@ -393,7 +430,7 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
     if !kept.is_empty() {
         let end = Step::EndMaintenance(kept.iter().map(|c| c.id).collect());
         let names = Vec::from_iter(kept.iter().copied().map(describe)).join(", ");
-        let state = select(kept.len(), "is in maintenance, and its", "are in maintenance, and their");
+        let state = plural::select(kept.len(), "is in maintenance, and its", "are in maintenance, and their");
         let finding = format!("{} {names} {state} data is not re-replicated", chunk_servers(kept.len()));
         let remedy = format!("When the work is done, run {}", advice.run(&end));
         let stopped = kept.iter().filter(|c| !c.alive).map(|c| c.id);
@@ -411,7 +448,7 @@ fn check_repair(advice: Advice, v: &mut Verdict) {
 }
 
 fn stuck_replicas(advice: Advice, stuck: u64) -> Warning {
-    let finding = format!("no chunk server can take {}", count(stuck, "replica"));
+    let finding = format!("no chunk server can take {}", plural::count(stuck, "replica"));
     let servers = advice.staying(advice.unavailable_servers());
     if stuck <= space::waiting(advice.snapshot).map(|work| work.replicas).sum() {
         return Warning::new(WarningCode::NoPlacement, finding).about([Part::Space, Part::BackgroundSpace]);
@@ -422,7 +459,7 @@ fn stuck_replicas(advice: Advice, stuck: u64) -> Warning {
     }
     let awaited = space::awaited_hosts(advice.snapshot);
     if !awaited.is_empty() {
-        let hosts = format!("{} {}", select(awaited.len(), "host", "hosts"), escape::text(&awaited.join(", ")));
+        let hosts = format!("{} {}", plural::select(awaited.len(), "host", "hosts"), escape::text(&awaited.join(", ")));
         let finding = format!("{finding} until the return of {hosts}, because every other failure domain has one");
         let remedy = format!("Start {hosts}. More disks on the other hosts would not help");
         return Warning::new(WarningCode::NoPlacement, finding)

@@ -2,7 +2,6 @@
 
 use crate::advice::{Advice, quote};
 use crate::paths::{REPAIR_PATHS, describe_obstacle};
-use crate::plural::count;
 use crate::step::{Remedy, Step};
 use crate::warning::Part;
 use crate::{Verdict, Warning};
@@ -12,6 +11,7 @@ use std::collections::BTreeSet;
 use terminal::prometheus::{Metrics, label};
 use terminal::table::{Cell, Table};
 use terminal::{escape, units};
+use types::plural::count;
 use types::{Layout, MdsId, NodeId};
 use warning_codes::WarningCode;
 use wire::failover::{FailoverReport, Obstacle, Preference};

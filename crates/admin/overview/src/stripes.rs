@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use session::monitor::Snapshot;
 use terminal::prometheus::{Metrics, label};
 use terminal::units;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::jobs::Job;
 
@@ -24,8 +25,7 @@ fn states(counts: StripeCounts) -> [(&'static str, u64); 5] {
 fn tolerance(survives: u8) -> String {
     match survives {
         0 => "the weakest survives no further failure".into(),
-        1 => "the weakest survives 1 more failure".into(),
-        n => format!("the weakest survives {n} more failures"),
+        n => format!("the weakest survives {}", plural::count(n, "more failure")),
     }
 }
 
@@ -54,7 +54,9 @@ pub fn job_lines(s: &EncodingStatus) -> Vec<String> {
     let conversions = match (s.converting, s.is_paused) {
         (0, false) => None,
         (0, true) => Some("encode: paused".into()),
-        (n, is_paused) => Some(format!("encode: converting {n} chunks{}", if is_paused { "; paused" } else { "" })),
+        (n, is_paused) => {
+            Some(format!("encode: converting {}{}", plural::count(n, "chunk"), if is_paused { "; paused" } else { "" }))
+        }
     };
     let waiting = if s.stuck > 0 { format!("; {} are waiting for a server", s.stuck) } else { String::new() };
     let shards = (s.shards_to_rebuild + s.rebuilding > 0).then(|| {
@@ -69,7 +71,8 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
     let (all, StripeCounts { standby, degraded, urgent, unreadable, .. }) = (stripe_count(s), s.counts);
     let weakest = s.survives.map(tolerance).unwrap_or_default();
     if unreadable > 0 {
-        let own = format!("{unreadable} of {all} stripes have too few reachable shards");
+        let own =
+            format!("{unreadable} of {} too few reachable shards", plural::phrase(all, "stripe has", "stripes have"));
         match v.safe.answer {
             Answer::Yes => v.safe = Safety::new(Answer::Unknown, format!("{own}; {}", v.safe.details)),
             Answer::YesWithoutRedundancy | Answer::YesWithoutHostRedundancy | Answer::AsFarAsKnown => {
@@ -77,15 +80,22 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
             }
             Answer::Unknown | Answer::No => v.safe.add_detail(&own),
         }
-        v.limit(&format!("reads of {unreadable} stripes are blocked"));
+        v.limit(&format!("reads of {} are blocked", plural::count(unreadable, "stripe")));
         let remedy =
             format!("Start the chunk servers that are down; `pstorage -c {name} metadata lost` lists the files");
-        let warning = Warning::new(WarningCode::StripesUnreadable, format!("{unreadable} stripes cannot be read"));
+        let warning = Warning::new(
+            WarningCode::StripesUnreadable,
+            format!("{} cannot be read", plural::count(unreadable, "stripe")),
+        );
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     } else if standby + degraded + urgent > 0 {
-        v.safe.add_detail(&format!("{} of {all} stripes lack shards, and {weakest}", standby + degraded + urgent));
+        v.safe.add_detail(&format!(
+            "{} of {} shards, and {weakest}",
+            standby + degraded + urgent,
+            plural::phrase(all, "stripe lacks", "stripes lack")
+        ));
     } else if all > 0 {
-        v.safe.add_detail(&format!("all {all} stripes have all their shards"));
+        v.safe.add_detail(&format!("{} have all their shards", plural::all(all, "stripes")));
     }
     v.healthy &= standby + degraded + urgent + unreadable == 0;
     if degraded + urgent > 0 {
@@ -96,14 +106,16 @@ pub(crate) fn evaluate(advice: Advice, s: &EncodingStatus, v: &mut Verdict) {
             _ => format!("`pstorage -c {name} jobs` shows their repair"),
         };
         let spare = if urgent > 0 { format!(", and {urgent} have none to spare") } else { String::new() };
-        let warning =
-            Warning::new(WarningCode::StripesDegraded, format!("{} stripes lack shards{spare}", degraded + urgent));
+        let warning = Warning::new(
+            WarningCode::StripesDegraded,
+            format!("{} shards{spare}", plural::phrase(degraded + urgent, "stripe lacks", "stripes lack")),
+        );
         v.warn(warning.advise(remedy).about_servers(advice.unreadable_servers()));
     }
     if s.stuck > 0 && unreadable == 0 {
         let finding = format!(
-            "no chunk server can take {} shards, because each shard of a stripe needs free space in a failure domain of its own",
-            s.stuck
+            "no chunk server can take {}, because each shard of a stripe needs free space in a failure domain of its own",
+            plural::count(s.stuck, "shard")
         );
         let remedy = advice.add_host().after("Set a scheme with fewer shards, or");
         v.warn(
@@ -179,17 +191,27 @@ pub fn attributes(layout: &Layout) -> Option<(String, String)> {
 
 /// The output of `encode`.
 pub fn report_lines(target: &str, r: &EncodingReport) -> Vec<String> {
-    let mut lines = vec![format!("{target}: {} of {} chunks are encoded", r.encoded_chunks, r.chunks)];
+    let mut lines = vec![format!(
+        "{target}: {} of {} encoded",
+        r.encoded_chunks,
+        plural::phrase(r.chunks, "chunk is", "chunks are")
+    )];
     let mut add = |is_shown: bool, line: String| lines.extend(is_shown.then(|| format!("  {line}")));
     let rewritten = (r.encoded_chunks + r.replicated_chunks).saturating_sub(r.chunks);
     add(r.encoded_chunks > 0, space(r.content_bytes, r.stored_bytes, r.saved_bytes));
     add(rewritten > 0, format!("{rewritten} of them have been written since, and also have replicas"));
-    add(r.files > 1, format!("{} of {} files have an encoding", r.files_with_encoding, r.files));
+    add(
+        r.files > 1,
+        format!("{} of {} an encoding", r.files_with_encoding, plural::phrase(r.files, "file has", "files have")),
+    );
     add(
         r.files_with_encoding + r.encoded_chunks == 0,
         "no file has an encoding; set one with `pstorage attr set -R PATH encoding=4+2`".into(),
     );
-    add(r.pending_files > 0, format!("{} files are being converted in the background", r.pending_files));
+    add(
+        r.pending_files > 0,
+        format!("{} being converted in the background", plural::phrase(r.pending_files, "file is", "files are")),
+    );
     r.problems.iter().for_each(|problem| add(true, format!("{}: {}", problem.path, problem.reason)));
     lines
 }

@@ -4,6 +4,7 @@ use iscsi_cluster::{lockspace, portals};
 use manage::targets::{LunInfo, PortInfo, PortState, TargetInfo};
 use serde_json::{Value, json};
 use terminal::{escape, units};
+use types::plural;
 
 pub fn to_json(target: &TargetInfo) -> Value {
     let mut json = json!(target.config);
@@ -47,7 +48,7 @@ pub fn lines(TargetInfo { config, gateways, ports, luns }: &TargetInfo) -> Vec<S
             add("", &format!("session of {} from {}", escape::text(&session.initiator), session.address));
         }
         if let Some(more @ 1..) = sessions.as_ref().map(|listed| listed.count.saturating_sub(listed.sessions.len())) {
-            add("", &format!("and {more} more sessions"));
+            add("", &format!("and {}", plural::count(more, "more session")));
         }
     }
     if ports.is_empty() {

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 use wire::load::Load;
 use wire::status::{ClusterReport, CsReport, CsState, MdsReport};
 
@@ -38,12 +39,19 @@ fn health(name: &str, snapshot: &Snapshot) -> String {
     let cause = verdict.warnings.iter().find(|warning| warning.is_fault() && warning.cause.is_none());
     let symptom = match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
         _ if verdict.healthy => return "healthy".into(),
-        (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
-        _ if counts.unreadable > 0 => format!("failure: {} stripes are unreadable", counts.unreadable),
-        (0, away @ 1.., _) => format!("degraded: {away} chunk servers are not responding"),
-        (0, 0, n @ 1..) => format!("degraded: {n} chunks are missing replicas"),
+        (1.., ..) => format!("failure: writes to {} are blocked", plural::count(r.blocked, "chunk")),
+        _ if counts.unreadable > 0 => {
+            format!("failure: {} unreadable", plural::phrase(counts.unreadable, "stripe is", "stripes are"))
+        }
+        (0, away @ 1.., _) => {
+            format!("degraded: {} not responding", plural::phrase(away, "chunk server is", "chunk servers are"))
+        }
+        (0, 0, n @ 1..) => format!("degraded: {} missing replicas", plural::phrase(n, "chunk is", "chunks are")),
         (0, 0, 0) if counts.degraded + counts.urgent > 0 => {
-            format!("degraded: {} stripes are missing shards", counts.degraded + counts.urgent)
+            format!(
+                "degraded: {} missing shards",
+                plural::phrase(counts.degraded + counts.urgent, "stripe is", "stripes are")
+            )
         }
         (0, 0, 0) => format!("degraded: see `pstorage -c {name} status`"),
     };
@@ -142,7 +150,12 @@ pub fn verbose_summary(r: &ClusterReport) -> Vec<String> {
     };
     vec![
         chunks,
-        format!("FS: {} in {} files and directories; {} sessions", units::bytes(r.bytes), r.inodes, r.sessions),
+        format!(
+            "FS: {} in {}; {}",
+            units::bytes(r.bytes),
+            plural::phrase(r.inodes, "file or directory", "files and directories"),
+            plural::count(r.sessions, "session")
+        ),
     ]
 }
 

@@ -8,6 +8,7 @@ use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 use volume_admin::volumes::rewrite;
 use warning_codes::WarningCode;
 use wire::description::{Purpose, SessionDescription};
@@ -87,7 +88,8 @@ pub fn table(volumes: &[VolumeSummary]) -> Table {
 /// Warns of incomplete volumes. An interrupted command leaves the cluster healthy, because none of its parts has failed.
 pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
     if let count @ 1.. = incomplete.iter().filter(|volume| RestoreFault::parse(&volume.operation).is_some()).count() {
-        verdict.limit(&format!("{count} volumes wait for `pstorage volume recover`"));
+        verdict
+            .limit(&format!("{} for `pstorage volume recover`", plural::phrase(count, "volume waits", "volumes wait")));
     }
     for volume in incomplete.iter().take(WARNINGS_MAX) {
         let name = String::from_utf8_lossy(&volume.name);
@@ -105,7 +107,10 @@ pub fn evaluate(incomplete: &[IncompleteVolume], verdict: &mut Verdict) {
     if let more @ 1.. = incomplete.len().saturating_sub(WARNINGS_MAX) {
         verdict.warn(Warning::new(
             WarningCode::VolumeIncomplete,
-            format!("{more} more volumes are incomplete; `status --json` lists them"),
+            format!(
+                "{} incomplete; `status --json` lists them",
+                plural::phrase(more, "more volume is", "more volumes are")
+            ),
         ));
     }
 }

@@ -14,6 +14,7 @@ use session::observer::Observer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use types::InodeId;
+use types::plural;
 use volume_admin::volumes;
 use wire::volume::VolumeEvent;
 use wire::volume::backups::{BackupEvent, RUNNER_BYTE};
@@ -97,7 +98,7 @@ impl Run<'_> {
             Outcome::Stopped => return self.control.note("stopped before it was complete"),
             Outcome::Complete(_) => {
                 let totals = self.control.current().1;
-                let noun = if totals.created == 1 { "backup" } else { "backups" };
+                let noun = plural::select(totals.created, "backup", "backups");
                 self.control.note(&format!("created {} {noun}, and deleted {}", totals.created, totals.expired));
                 if was_failing {
                     self.link.report(VolumeEvent::Backup(BackupEvent::ScheduleRecovered { schedule }));
@@ -165,8 +166,8 @@ impl Run<'_> {
             Ok((report, all)) => {
                 self.record_proofs(&all, report.packs_postponed > 0)?;
                 let (objects, backups) = (report.damaged_objects.len(), report.unrestorable.len());
-                let objects = if objects == 1 { "1 object is".into() } else { format!("{objects} objects are") };
-                let backups = if backups == 1 { "1 backup".into() } else { format!("{backups} backups") };
+                let objects = plural::phrase(objects, "object is", "objects are");
+                let backups = plural::count(backups, "backup");
                 let damage = format!("{objects} damaged or missing, and {backups} cannot be restored");
                 self.runs.maintenance.on_verified((!report.is_healthy()).then_some(damage), now);
             }

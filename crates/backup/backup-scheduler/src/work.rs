@@ -12,6 +12,7 @@ use session::link::with_link;
 use session::observer::Observer;
 use std::sync::Arc;
 use std::time::Instant;
+use types::plural;
 use volume_admin::volumes;
 
 /// Follows the metadata leader's clock, so that the clocks of the hosts do not matter.
@@ -140,8 +141,8 @@ impl Work<'_> {
             self.control.begin(match &group[..] {
                 [only] if only == METADATA => "backing up the metadata".into(),
                 [only] => format!("backing up {only}"),
-                all if paths::is_path(&all[0]) => format!("backing up {} directories", all.len()),
-                all => format!("backing up {} volumes", all.len()),
+                all if paths::is_path(&all[0]) => format!("backing up {}", plural::count(all.len(), "directory")),
+                all => format!("backing up {}", plural::count(all.len(), "volume")),
             });
             let result = self.back_up(&target, &group, &all);
             self.record(&target, &group, result, &mut results)?;

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use types::Nanos;
+use types::plural;
 use types::rate_limit::TokenBucket;
 
 const RETRY_NOTE_INTERVAL: Duration = Duration::from_secs(20);
@@ -60,8 +61,12 @@ impl Monitor for Observed<'_> {
             Phase::ReadPacks => self.observer.progress("reading", done, total),
             Phase::Restore => self.observer.progress("restoring", done, total),
             Phase::CompareRestored => self.observer.progress("comparing", done, total),
-            Phase::VerifyPacks if is_step => self.observer.status(&format!("Verified {done} of {total} packs.")),
-            Phase::Repack if is_step => self.observer.status(&format!("Repacked {done} of {total} packs.")),
+            Phase::VerifyPacks if is_step => {
+                self.observer.status(&format!("Verified {done} of {}.", plural::count(total, "pack")))
+            }
+            Phase::Repack if is_step => {
+                self.observer.status(&format!("Repacked {done} of {}.", plural::count(total, "pack")))
+            }
             _ => {}
         }
         match phase {

@@ -12,6 +12,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::time::Duration;
+use types::plural;
 
 /// The environment variable that overrides [`Options::uring`]. The only valid value is `pool`, which selects the thread
 /// pool.
@@ -99,8 +100,8 @@ impl RealDisk {
         })?;
         let backend = match (&ring, refused) {
             (Some(_), _) => "io_uring".into(),
-            (None, Some(why)) => format!("{threads} threads ({why})"),
-            (None, None) => format!("{threads} threads"),
+            (None, Some(why)) => format!("{} ({why})", plural::count(threads, "thread")),
+            (None, None) => plural::count(threads, "thread"),
         };
         let Options { queue, zeros, .. } = options;
         Ok(RealDisk {

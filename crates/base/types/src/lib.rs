@@ -9,6 +9,7 @@ mod encoding;
 mod geometry;
 mod ids;
 mod layout;
+pub mod plural;
 pub mod rate_limit;
 pub mod retention;
 pub mod rng;

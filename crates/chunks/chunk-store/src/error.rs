@@ -2,6 +2,7 @@
 
 use crate::journal_file::JournalFile;
 use host::disk::{DiskError, DiskErrorKind};
+use types::plural;
 use types::{ChunkId, ClusterId, CsId};
 
 /// A chunk store error. Each message names the object, the cause and the next step.
@@ -134,5 +135,8 @@ fn no_space_message(need: u64, free: u64, coming: u64) -> String {
     if need == 0 {
         return "no space left in the block map; remove replicas or add a disk".into();
     }
-    format!("no space for {need} blocks ({free} free, {coming} available soon); retry later or add a disk")
+    format!(
+        "no space for {} ({free} free, {coming} available soon); retry later or add a disk",
+        plural::count(need, "block")
+    )
 }

@@ -21,6 +21,7 @@ use std::path::Path;
 use std::time::Duration;
 use terminal::units;
 use types::InodeId;
+use types::plural;
 use volume_admin::snapshots::engine::Engine;
 use volume_admin::snapshots::{self, CheckUnused};
 use volume_admin::volumes::{self, all_volumes};
@@ -295,10 +296,10 @@ pub fn remove(link: &mut Link, name: &str, options: &RemoveOptions, observer: &d
         ensure_as!(
             InUse,
             options.destroy_snapshots,
-            "this would destroy the {} snapshots {place}; add --yes",
-            report.snapshots
+            "this would destroy the {} {place}; add --yes",
+            plural::count(report.snapshots, "snapshot")
         );
-        observer.confirm(&format!("Destroy the {} snapshots {place}?", report.snapshots))?;
+        observer.confirm(&format!("Destroy the {} {place}?", plural::count(report.snapshots, "snapshot")))?;
     }
     // The lock keeps new clones away.
     let origin = origin.map(|name| volumes::get_for_change(link, &name)).transpose()?;

@@ -10,6 +10,7 @@ use session::cluster::ClusterSpec;
 use session::link::Link;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use types::plural;
 use types::{Incarnation, NodeId};
 
 /// Time limit for reaching the cluster if nothing is left to send. After it, the cluster will have detected the death by itself.
@@ -53,7 +54,9 @@ fn replay(at: &ClusterSpec, point: &Path, log: &ChangeLog) -> Result<bool> {
             Ok(link) => break (link, changes, files),
             Err(e) if changes + files == 0 => return Err(e),
             Err(e) if !std::mem::replace(&mut has_warned, true) => tracing::warn!(
-                "waiting to replay its {changes} changes and {files} files, which are lost if process {} ends: {e:#}",
+                "waiting to replay its {} and {}, which are lost if process {} ends: {e:#}",
+                plural::count(changes, "change"),
+                plural::count(files, "file"),
                 std::process::id()
             ),
             Err(_) => {}
@@ -63,8 +66,12 @@ fn replay(at: &ClusterSpec, point: &Path, log: &ChangeLog) -> Result<bool> {
     link.detach(Duration::MAX)?;
     let stats = link.event_loop().node().writeback_stats();
     ensure!(stats.losses == 0 || changes + files == 0, "its directory leases had been revoked");
-    ensure!(stats.lost_files == 0, "{} new files could not be written", stats.lost_files);
-    tracing::warn!("replayed its {changes} unsent changes and {files} unwritten files");
+    ensure!(stats.lost_files == 0, "{} could not be written", plural::count(stats.lost_files, "new file"));
+    tracing::warn!(
+        "replayed its {} and {}",
+        plural::count(changes, "unsent change"),
+        plural::count(files, "unwritten file")
+    );
     Ok(true)
 }
 

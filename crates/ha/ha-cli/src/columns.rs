@@ -8,8 +8,3 @@ pub fn print<const N: usize>(console: &mut dyn Console, rows: &[[String; N]]) {
         console.print(&line);
     }
 }
-
-/// `1 node` or `2 nodes`.
-pub fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}

@@ -1,6 +1,5 @@
 //! The `pstorage ha` commands that change a running cluster, other than `add`.
 
-use crate::columns::count;
 use crate::{Console, edits, files, status, validation};
 use anyhow::{Result, ensure};
 use ha::status::State;
@@ -11,6 +10,7 @@ use ha_policy::model::{Configuration, first_value};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
+use types::plural::count;
 
 #[derive(clap::Args)]
 pub struct Waiting {

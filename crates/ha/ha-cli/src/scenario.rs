@@ -1,6 +1,5 @@
 //! The options that the planning commands share: the file, the rules, the time and the events to play.
 
-use crate::columns::count;
 use crate::{Console, files};
 use anyhow::{Context, Result, anyhow, bail};
 use cib::Severity;
@@ -13,6 +12,7 @@ use ha_policy::model::{Cluster, Keyword, PlacementRules, Role, Task, Timestamp, 
 use ha_policy::scenario::{OperationResult, Simulation};
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use types::plural::count;
 
 const EVENTS: &str = "Events, applied in this order";
 

@@ -1,6 +1,6 @@
 //! `pstorage ha simulate`: plans the response to a state and some events, and shows the result.
 
-use crate::columns::{self, count};
+use crate::columns;
 use crate::scenario::{Scenario, print_warnings, warnings_json};
 use crate::{Console, files};
 use anyhow::Result;
@@ -10,6 +10,7 @@ use ha_policy::{Action, Location, Operation, Plan, Summary, Task, Warning};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use types::plural::count;
 
 /// Show what the cluster would do next, and where its resources would run afterwards.
 #[derive(clap::Args)]

@@ -1,6 +1,5 @@
 //! `pstorage ha verify` and `crm_verify`: check a configuration, with the options and exit codes of Pacemaker's tool.
 
-use crate::columns::count;
 use crate::{Console, files};
 use anyhow::Result;
 use cib::Severity;
@@ -11,6 +10,7 @@ use quick_xml::escape::escape;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use types::plural::count;
 
 const EXIT_UNREADABLE: u8 = 1;
 /// `crm_verify` was called with invalid arguments (`EX_USAGE`).

@@ -1,7 +1,7 @@
 //! `pstorage ha what-if`: tries every failure of one or two nodes.
 
 use crate::Console;
-use crate::columns::{self, count};
+use crate::columns;
 use crate::scenario::{Scenario, print_warnings, warnings_json};
 use anyhow::{Result, bail};
 use ha_policy::scenario::{Baseline, Simulation, Survival};
@@ -9,6 +9,7 @@ use ha_policy::{Task, Warning};
 use serde_json::{Map, Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
+use types::plural;
 
 /// The number of pairs grows with the square of the nodes, and so does the time that each takes.
 const MAX_NODES_FOR_PAIRS: usize = 128;
@@ -44,7 +45,8 @@ impl WhatIf {
             0 => bail!("there is no online node that could fail; name the nodes with --node-up NODE,NODE,..."),
             online if online > MAX_NODES_FOR_PAIRS && self.failures == 2 => {
                 bail!(
-                    "{online} nodes are online, and pairs are tried for up to {MAX_NODES_FOR_PAIRS}; use --failures 1"
+                    "{} online, and pairs are tried for up to {MAX_NODES_FOR_PAIRS}; use --failures 1",
+                    plural::phrase(online, "node is", "nodes are")
                 )
             }
             _ => {}
@@ -209,14 +211,18 @@ fn print(console: &mut dyn Console, baseline: &Baseline, results: &[Survival]) {
         };
         rows.push([result.failed.join(" + "), verdict.to_string(), details]);
     }
-    let (services, nodes) = (count(baseline.services.len(), "service"), count(baseline.online.len(), "node"));
+    let (services, nodes) =
+        (plural::count(baseline.services.len(), "service"), plural::count(baseline.online.len(), "node"));
     console.print(&format!("{services} on {nodes}:"));
     columns::print(console, &rows);
     console.print("");
     let subject = if baseline.stopped.is_empty() { "All services" } else { "The running services" };
     for (size, kind) in [(1, "single"), (2, "double")] {
         if let (survived, tried @ 1..) = tally(results, size) {
-            console.print(&format!("{subject} survive {survived} of {}.", count(tried, &format!("{kind} failure"))));
+            console.print(&format!(
+                "{subject} survive {survived} of {}.",
+                plural::count(tried, &format!("{kind} failure"))
+            ));
         }
     }
     if !baseline.stopped.is_empty() {

@@ -18,6 +18,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::NodeId;
+use types::plural;
 use warning_codes::WarningCode;
 use wire::admin::BackupToken;
 use wire::coordination::query::{NodeInfo, NodeState};
@@ -333,7 +334,11 @@ fn to_xml(mut configuration: Configuration, old: &Configuration, cluster: &str) 
         );
     }
     let instances = cib::limits::instances(&configuration);
-    ensure!(instances <= INSTANCES_MAX, "{instances} resources exceed the limit of {INSTANCES_MAX}");
+    ensure!(
+        instances <= INSTANCES_MAX,
+        "{} the limit of {INSTANCES_MAX}",
+        plural::phrase(instances, "resource exceeds", "resources exceed")
+    );
     let xml = cib::write(&Cluster { configuration, state: model::State { has_quorum: true, ..Default::default() } });
     parse(&xml, &[]).map_err(|error| anyhow!("the configuration would be invalid: {error}"))?;
     Ok(xml)

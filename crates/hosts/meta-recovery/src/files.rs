@@ -7,6 +7,7 @@ use session::link::Link;
 use session::observer::Observer;
 use std::time::{Duration, Instant};
 use types::InodeId;
+use types::plural;
 use wire::admin::{AffectedFile, FileProblem, Reply, Request};
 
 /// The number of files in one request to accept a loss.
@@ -82,7 +83,7 @@ pub fn accept_loss(
     accept(&mut leader, &[], zeros, observer)?;
     let files = select(at, selection, unreadable(&mut leader)?)?;
     if !files.is_empty() {
-        observer.confirm(&format!("Accept the loss of data in {} files?", files.len()))?;
+        observer.confirm(&format!("Accept the loss of data in {}?", plural::count(files.len(), "file")))?;
     }
     let mut lost = Vec::new();
     for batch in files.chunks(FILES_PER_REQUEST) {

@@ -7,6 +7,7 @@ use session::observer::Observer;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use types::CsId;
+use types::plural;
 use wire::admin::{Reply, Request};
 use wire::power_loss::WaitingChunks;
 
@@ -42,10 +43,14 @@ pub fn continue_without(leader: &mut Leader, servers: &[CsId], observer: &dyn Ob
         if left == 0 {
             return Ok(());
         } else if left < fewest {
-            observer.status(&format!("{left} chunks are waiting"));
+            observer.status(&format!("{} waiting", plural::phrase(left, "chunk is", "chunks are")));
             (fewest, progressed_at) = (left, Instant::now());
         }
-        ensure!(progressed_at.elapsed() < TIMEOUT, "{left} chunks are still waiting; see `pstorage status`");
+        ensure!(
+            progressed_at.elapsed() < TIMEOUT,
+            "{} still waiting; see `pstorage status`",
+            plural::phrase(left, "chunk is", "chunks are")
+        );
         std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -162,7 +162,7 @@ pub enum AllocError {
     #[error("chunk server {0} is listed twice for one chunk")]
     DuplicateServer(CsId),
     /// Fewer servers than `min`.
-    #[error("{have} chunk servers listed, but the layout requires at least {min}")]
+    #[error("the layout requires at least {min} of the chunk servers, but the list has {have}")]
     TooFew {
         /// Number of servers listed.
         have: u32,
@@ -170,7 +170,7 @@ pub enum AllocError {
         min: u8,
     },
     /// More servers than `norm`.
-    #[error("{have} chunk servers listed, but the layout allows at most {norm}")]
+    #[error("the layout allows at most {norm} of the chunk servers, but the list has {have}")]
     TooMany {
         /// Number of servers listed.
         have: u32,

@@ -5,6 +5,7 @@ use crate::outcome::{Refused, SessionRefusal};
 use crate::table::{self, COUNTER_END, FENCE_WITNESSES, KeyBuf, KeyReader, Row, RowError, SESSION, SLOT, system};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use types::plural;
 use types::{CsId, Incarnation, LeaseEpoch, OpId, SessionId};
 use wire::names::{MetaError, MetaOutcome};
 use wire::server::EndedSessions;
@@ -329,7 +330,8 @@ impl Sessions {
         }
         if live != self.live_count() {
             return Err(format!(
-                "{live} sessions are live, but {} client incarnations have a session",
+                "{} live, but {} client incarnations have a session",
+                plural::phrase(live, "session is", "sessions are"),
                 self.live_count()
             ));
         }

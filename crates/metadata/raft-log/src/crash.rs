@@ -11,6 +11,7 @@ use crate::{LogConfig, SEGMENT_MIN};
 use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
+use types::plural;
 use types::rng::Rng;
 use types::{ClusterId, MdsId};
 
@@ -305,12 +306,12 @@ impl History {
         match (self.durable..self.states.len()).rev().find(|j| fits(&self.states[*j])) {
             Some(j) => Ok((log, rec, j)),
             None => Err(format!(
-                "no state from append {} to {} has hard state {:?}, base {:?} and {} entries",
+                "no state from append {} to {} has hard state {:?}, base {:?} and {}",
                 self.durable,
                 self.states.len() - 1,
                 rec.hard,
                 rec.base,
-                rec.entries.len()
+                plural::count(rec.entries.len(), "entry")
             )),
         }
     }

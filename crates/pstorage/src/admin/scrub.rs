@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use terminal::compat;
 use terminal::exit::UNHEALTHY;
+use types::plural;
 
 /// Verify stored data against its checksums, repair corruption, and report the results.
 #[derive(clap::Args)]
@@ -94,7 +95,11 @@ fn scrub_path(cluster: &Cluster, path: &str, as_json: bool) -> Result<bool> {
         if let Some(next) = next_line.as_mut().filter(|next| Instant::now() >= **next) {
             *next = Instant::now() + PROGRESS_INTERVAL;
             let bytes = terminal::units::bytes(bytes_done);
-            eprintln!("scrubbing: {} replicas ({bytes}) checked, {} files found so far", totals.replicas, totals.files);
+            eprintln!(
+                "scrubbing: {} ({bytes}) checked, {} found so far",
+                plural::count(totals.replicas, "replica"),
+                plural::count(totals.files, "file")
+            );
         }
     })?;
     bar.finish_and_clear();
@@ -119,12 +124,20 @@ fn missing_json(all: &[MissingServer]) -> serde_json::Value {
 fn print_missing(all: &[MissingServer], why: &str) {
     for MissingServer { id, address, chunks } in all {
         let address = address.as_deref().unwrap_or("?");
-        println!("  NOT SCRUBBED               {chunks} chunks on chunk server {id} at {address}: {why}");
+        println!(
+            "  NOT SCRUBBED               {} on chunk server {id} at {address}: {why}",
+            plural::count(chunks, "chunk")
+        );
     }
 }
 
 fn print_path(path: &str, t: &Total) {
-    println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.replicas);
+    println!(
+        "{path}: scrubbed {}, {}, {}",
+        plural::count(t.files, "file"),
+        plural::count(t.chunks, "chunk"),
+        plural::count(t.replicas, "replica")
+    );
     if t.dependencies > 0 {
         println!("  bases and snapshot stores  {}", t.dependencies);
     }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use session::cluster::ClusterSpec;
 use terminal::compat;
+use types::plural;
 use wire::locks::{LockFamily, LockKind, TO_END};
 use wire::status::LockReport;
 
@@ -27,7 +28,7 @@ pub fn locks(at: &ClusterSpec, a: &Locks) -> Result<()> {
         println!("{}", compat::json("locks", out));
         return Ok(());
     }
-    println!("{} locks held, {} waiting", r.held, r.waiting);
+    println!("{} held, {} waiting", plural::count(r.held, "lock"), r.waiting);
     if !r.listed.is_empty() {
         println!("\n  inode      type    mode   range                      session   pid");
     }

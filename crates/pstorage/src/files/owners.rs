@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 use wire::owner_quotas::{Owner, OwnerKind, OwnerUse, Subject, UNLIMITED};
 
 /// The most ids in one call of getent(1).
@@ -155,6 +156,6 @@ pub fn print(OwnerReport { defaults, uncounted, owners }: &OwnerReport) {
     println!();
     Table { columns: &["OWNER", "ID", "NAME", "USED", "QUOTA", "FILES", "FILE QUOTA"], rows }.print();
     if *uncounted > 0 {
-        println!("{uncounted} files have not been counted yet; see `pstorage jobs`.");
+        println!("{} not been counted yet; see `pstorage jobs`.", plural::phrase(uncounted, "file has", "files have"));
     }
 }

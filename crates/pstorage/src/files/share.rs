@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use terminal::table::{Cell, Table};
+use types::plural;
 
 /// Serve directories over NFS or SMB, at addresses that move when a host fails.
 #[derive(clap::Args)]
@@ -218,8 +219,7 @@ fn describe_access(share: &Share) -> String {
             parts.extend(parts.is_empty().then(|| "no clients".into()));
             parts.extend((!nfs.root_squash).then(|| "no root squash".into()));
         }
-        Server::Smb(smb) if smb.users.len() == 1 => parts.insert(0, "1 user".into()),
-        Server::Smb(smb) => parts.insert(0, format!("{} users", smb.users.len())),
+        Server::Smb(smb) => parts.insert(0, plural::count(smb.users.len(), "user")),
     }
     parts.join(", ")
 }

@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use terminal::exit::UNHEALTHY;
 use terminal::units;
+use types::plural;
 use wire::coordination::SessionDenial;
 use wire::status::{ClusterReport, CsState};
 
@@ -194,10 +195,15 @@ fn print(name: &str, snapshot: &Snapshot, v: &Verdict, sealed: bool) {
     resources::status_of(snapshot).iter().for_each(|ha| println!("  resources: {}", resources::summary(ha)));
     println!("  protected: {}", protection(r, sealed));
     overview::encryption::DiskEncryption::of(snapshot).line().iter().for_each(|line| println!("  encrypted: {line}"));
-    println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
+    println!(
+        "\n  {}, {}, {}",
+        plural::phrase(r.inodes, "file or directory", "files and directories"),
+        units::bytes(r.bytes),
+        plural::count(r.sessions, "session")
+    );
     if r.locks_held + r.locks_waited > 0 {
         let more = format!("pstorage -c {name} fs locks");
-        println!("  {} locks held, {} waiting; see `{more}`", r.locks_held, r.locks_waited);
+        println!("  {} held, {} waiting; see `{more}`", plural::count(r.locks_held, "lock"), r.locks_waited);
     }
     println!("\n  MDS  address                state            lag");
     for m in &r.mds {

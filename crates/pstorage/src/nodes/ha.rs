@@ -12,6 +12,7 @@ use session::cluster::ClusterSpec;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use terminal::{escape, exit, output};
+use types::plural;
 
 /// The program name under which the binary acts as Pacemaker's tool.
 pub const CRM_VERIFY: &str = "crm_verify";
@@ -55,7 +56,7 @@ impl Console for Terminal {
             });
             bar.set_position(done);
             if bar.is_hidden() {
-                eprintln!("tried {done} of {total} failures");
+                eprintln!("tried {done} of {}", plural::count(total, "failure"));
                 self.next_progress = Instant::now() + PROGRESS_INTERVAL;
             }
         }

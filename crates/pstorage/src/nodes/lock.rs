@@ -13,6 +13,7 @@ use session::leader::{self, Leader, unexpected};
 use std::process::ExitCode;
 use terminal::table::{Cell, Table};
 use terminal::{escape, output};
+use types::plural;
 use wire::coordination::BATCH_REQUESTS_MAX;
 use wire::coordination::query::{Answer, LockInfo, Query, ResourceInfo, SpaceInfo};
 
@@ -136,7 +137,11 @@ fn print_resource(space: &str, resource: &ResourceInfo) {
     println!("resource {}", escape::text(name));
     if value.sequence > 0 || value.is_invalid {
         let validity = if value.is_invalid { "INVALID" } else { "valid" };
-        println!("  value       {} bytes, {validity}, stored {} times", value.bytes.len(), value.sequence);
+        println!(
+            "  value       {} bytes, {validity}, stored {}",
+            value.bytes.len(),
+            plural::count(value.sequence, "time")
+        );
     }
     record.iter().flat_map(lockspace::describe).for_each(|line| println!("    {line}"));
     for line in value.bytes.chunks(BYTES_PER_LINE).filter(|_| !matches!(record, Some(Ok(_)))) {
@@ -180,11 +185,14 @@ fn purge(at: &ClusterSpec, space: &str, name: Option<&str>, yes: bool) -> Result
         names.extend(is_chosen.then(|| resource.name.clone()));
     })?;
     if !names.is_empty() {
-        terminal::confirm::confirm(&format!("Release the orphan locks on {} resources?", names.len()), yes)?;
+        terminal::confirm::confirm(
+            &format!("Release the orphan locks on {}?", plural::count(names.len(), "resource")),
+            yes,
+        )?;
     }
     for resources in names.chunks(BATCH_REQUESTS_MAX) {
         complete(&mut leader, &Query::Purge { space: space.into(), resources: resources.to_vec() }, None)?;
     }
-    let text = format!("Released the orphan locks on {} resources.", names.len());
+    let text = format!("Released the orphan locks on {}.", plural::count(names.len(), "resource"));
     Ok(Outcome { text, json: json!({ "lockspace": space, "resources": names }) })
 }

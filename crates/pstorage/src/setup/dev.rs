@@ -7,6 +7,7 @@ use host_setup::dev::{self, DevOptions, Event, Ready};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Instant;
+use types::plural;
 
 /// Run a complete development cluster on this host.
 #[derive(clap::Args)]
@@ -61,11 +62,11 @@ pub fn dev(a: Dev) -> Result<()> {
     dev::run(&options, &print_event, |Ready { cluster, dir, address }| {
         let dashboard = web::start_for_dev(cluster, a.web.unwrap_or(SocketAddr::new(address, web::DEFAULT_PORT)), dir);
         println!(
-            "cluster `{}` is ready after {:.1} s: {} metadata servers, {} chunk servers, replicas {}, in {}",
+            "cluster `{}` is ready after {:.1} s: {}, {}, replicas {}, in {}",
             a.name,
             started.elapsed().as_secs_f64(),
-            a.mds,
-            a.cs,
+            plural::count(a.mds, "metadata server"),
+            plural::count(a.cs, "chunk server"),
             a.replicas,
             dir.display()
         );

@@ -15,6 +15,7 @@ use serde_json::json;
 use std::net::SocketAddr;
 use terminal::confirm::confirm;
 use terminal::units;
+use types::plural;
 
 /// Keep copies of volumes in another cluster, and fail over to them.
 #[derive(clap::Args)]
@@ -261,7 +262,12 @@ fn each(
         json!({ "mirrors": done }),
         names.is_empty().then(|| "The command applies to no mirror; see `pstorage mirror status`.".to_owned()),
     );
-    ensure!(done.len() == names.len(), "{} of {} mirrors have failed", names.len() - done.len(), names.len());
+    ensure!(
+        done.len() == names.len(),
+        "{} of {} failed",
+        names.len() - done.len(),
+        plural::phrase(names.len(), "mirror has", "mirrors have")
+    );
     Ok(())
 }
 

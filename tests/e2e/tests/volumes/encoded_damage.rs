@@ -49,7 +49,7 @@ fn a_block_that_cannot_be_decoded_fails_alone_and_does_not_stop_the_rebuild() ->
     c.kill(&second)?;
     c.ok(&format!("rm-cs --force {}", c.id(&second)?))?;
     wait_until("the rebuild", TIMEOUT, || server_of(&c, 1).is_ok_and(|server| server != second))?;
-    wait_until("the event", TIMEOUT, || c.ok("get-event").is_ok_and(|all| all.contains("LOST: 1 blocks of stripe")))?;
+    wait_until("the event", TIMEOUT, || c.ok("get-event").is_ok_and(|all| all.contains("LOST: 1 block of stripe")))?;
     c.wait_status("a warning", |status| status["safe"].as_str().is_some_and(|safe| !safe.starts_with("yes")))?;
 
     c.start_gateway("nbd", "nbd --socket nbd.sock")?;

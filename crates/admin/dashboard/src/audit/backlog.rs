@@ -4,6 +4,7 @@ use super::summaries::{Change, Summaries};
 use manage::events::{Kind, WebEvent};
 use std::collections::{BTreeMap, VecDeque};
 use types::Nanos;
+use types::plural;
 
 /// The cluster's log retains no more.
 const QUEUED_MAX: usize = 1024;
@@ -70,7 +71,13 @@ impl Backlog {
         self.queue.drain(..count);
         if count > 0 && self.dropped > 0 {
             let dropped = std::mem::take(&mut self.dropped);
-            self.push("", format!("{dropped} requests are missing here; the log of `pstorage web` has them"));
+            self.push(
+                "",
+                format!(
+                    "{} missing here; the log of `pstorage web` has them",
+                    plural::phrase(dropped, "request is", "requests are")
+                ),
+            );
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use types::Nanos;
+use types::plural;
 
 /// A caller gets `burst` single events, and regains one in each `interval`.
 struct Limit {
@@ -55,7 +56,7 @@ impl Summary {
         let more = if self.has_more_objects { " and more" } else { "" };
         match self.count {
             1 => self.last_text,
-            count => format!("{heading}, {count} times, for {}{more}", self.objects.join(" ")),
+            count => format!("{heading}, {}, for {}{more}", plural::count(count, "time"), self.objects.join(" ")),
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::{ErrorKind, Result};
 use backup_volumes::paths;
 use session::ensure_as;
 use terminal::escape;
+use types::plural;
 
 /// One of the directories that [`Backups::restore_children`] has created.
 pub struct RestoredChild<'a> {
@@ -59,7 +60,8 @@ impl Backups<'_> {
         ensure_as!(
             Other,
             failures == 0,
-            "{failures} of the {total} directories below `{parent}` were not restored; see above"
+            "{failures} of the {} below `{parent}` were not restored; see above",
+            plural::count(total, "directory")
         );
         Ok(())
     }

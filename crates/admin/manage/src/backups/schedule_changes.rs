@@ -11,6 +11,7 @@ use session::{ensure_as, error_as};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use types::plural;
 use volume_admin::volumes;
 use wire::file_snapshots::GROUP_MAX;
 
@@ -259,7 +260,7 @@ impl ScheduleChange {
         if let Some((first, last)) = self.expiring.first().zip(self.expiring.last()) {
             let amount = match self.expiring.len() {
                 1 => format!("1 backup from {:.0}", first.time),
-                count => format!("{count} backups from {:.0} to {:.0}", first.time, last.time),
+                count => format!("{} from {:.0} to {:.0}", plural::count(count, "backup"), first.time, last.time),
             };
             let names = enumerate(self.expiring.iter().flat_map(names_in));
             all.push(format!("with this change, schedule `{name}` deletes {amount}, of {names}"));

@@ -11,6 +11,7 @@ use session::{ensure_as, error_as};
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::InodeId;
+use types::plural;
 use volume_admin::volumes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -89,7 +90,8 @@ impl Backups<'_> {
             store::remove(link, name)?;
             if let count @ 1.. = store::selected_volumes(link, name, &Definition::default())?.len() {
                 self.0.observer().warn(&format!(
-                    "{count} volumes still name schedule `{name}`, and are backed up again only if it is added again"
+                    "{} schedule `{name}`; backups resume only if it is added again",
+                    plural::phrase(count, "volume still names", "volumes still name")
                 ));
             }
             Ok(())

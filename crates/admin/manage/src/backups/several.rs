@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 use terminal::escape;
+use types::plural;
 use volume_admin::budget::Estimate;
 use volume_admin::budget::guard::{Accuracy, Need, Work, estimate_new_data};
 use volume_admin::volumes;
@@ -237,7 +238,8 @@ impl Backups<'_> {
         ensure_as!(
             Other,
             restored == count,
-            "only {restored} of {count} volumes and directories were restored without a fault; see the warnings, and repeat the command"
+            "only {restored} of {} were restored without a fault; see the warnings, and repeat the command",
+            plural::phrase(count, "volume or directory", "volumes and directories")
         );
         Ok(())
     }

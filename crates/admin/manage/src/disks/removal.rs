@@ -8,6 +8,7 @@ use session::ensure_as;
 use std::collections::{BTreeMap, BTreeSet};
 use terminal::units;
 use types::Layout;
+use types::plural;
 use wire::sites::SitesReport;
 use wire::status::CsState;
 use wire::stripes::EncodingStatus;
@@ -84,14 +85,15 @@ fn check_sites(
 
 fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, offline_chunks: u64) -> Result<()> {
     let (leaving, others): (Vec<&Disk>, Vec<&Disk>) = all.iter().partition(|disk| ids.contains(&disk.server.id));
-    let plural = if leaving.len() == 1 { "" } else { "s" };
+    let servers = plural::select(leaving.len(), "server", "servers");
     let ids = format_ids(&Vec::from_iter(leaving.iter().map(|disk| disk.server.id)));
-    let refusal = format!("cannot remove chunk server{plural} {ids}");
+    let refusal = format!("cannot remove chunk {servers} {ids}");
     ensure_as!(
         InUse,
         offline_chunks == 0 || leaving.iter().all(|disk| is_readable(disk) || disk.server.copies == 0),
-        "{refusal}: {offline_chunks} chunks have no reachable replica, and this disk may hold their only one. Bring the servers \
-         back that are down, or list the affected files with `pstorage metadata lost` and give them up with `cs remove --force`"
+        "{refusal}: {} no reachable replica, and this disk may hold the only one. Bring the servers \
+         back that are down, or list the affected files with `pstorage metadata lost` and give them up with `cs remove --force`",
+        plural::phrase(offline_chunks, "chunk has", "chunks have")
     );
     // A removal that has begun was checked then, and part of its data has moved since.
     if leaving.iter().all(|disk| disk.server.state == CsState::Releasing) {
@@ -117,9 +119,10 @@ fn check(all: &[Disk], ids: &[CsId], new: Option<&NewDisk>, layout: &Layout, off
     ensure_as!(
         NoSpace,
         !is_spread_over_hosts || free_by_host.len() >= hosts.len().min(replicas),
-        "{refusal}: files have {replicas} replicas on separate hosts, but only {} hosts with running chunk servers would \
+        "{refusal}: files have {} on separate hosts, but only {} with running chunk servers would \
          remain. {remedy}",
-        free_by_host.len()
+        plural::count(replicas, "replica"),
+        plural::count(free_by_host.len(), "host")
     );
 
     let held = |host: Option<&str>| -> u64 {
@@ -162,9 +165,10 @@ fn check_shards(
     ensure_as!(
         NoSpace,
         after >= shards.min(before),
-        "cannot remove chunk servers {}: erasure-coded chunks need {shards} failure domains, but only {after} would remain. Add \
+        "cannot remove chunk servers {}: erasure-coded chunks need {}, but only {after} would remain. Add \
          the new disk or host first, or set a scheme with fewer shards and run `pstorage encode -p / --now --wait`",
-        format_ids(ids)
+        format_ids(ids),
+        plural::count(shards, "failure domain")
     );
     Ok(())
 }

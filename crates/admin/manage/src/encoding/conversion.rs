@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 use types::InodeId;
+use types::plural;
 use volume_admin::snapshots::native;
 use wire::names::FileKind;
 
@@ -77,8 +78,11 @@ impl EncodingReport {
     /// Fails with the first problem.
     pub fn check(&self) -> Result<()> {
         let Some(Problem { path, reason }) = self.problems.first() else { return Ok(()) };
-        let others =
-            if self.failed_files > 1 { format!(" and {} other files", self.failed_files - 1) } else { String::new() };
+        let others = if self.failed_files > 1 {
+            format!(" and {}", plural::count(self.failed_files - 1, "other file"))
+        } else {
+            String::new()
+        };
         Err(anyhow::anyhow!(
             "some chunks of `{path}`{others} were not converted: {reason}. The cluster tries again by itself"
         )

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use terminal::units;
 use types::InodeId;
+use types::plural;
 use wire::LeaseKind;
 use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
@@ -206,9 +207,9 @@ pub(crate) fn check_decoding(
     ensure_as!(
         NoSpace,
         growth <= free,
-        "cannot decode {what}: {} replicas need at least {} more disk space than the shards, but the cluster has only {} free; \
+        "cannot decode {what}: {} at least {} more disk space than the shards, but the cluster has only {} free; \
          delete data or add disks",
-        new.norm,
+        plural::phrase(new.norm, "replica needs", "replicas need"),
         units::bytes(growth),
         units::bytes(free)
     );
@@ -219,9 +220,12 @@ pub(crate) fn check_decoding(
 pub(crate) fn warning(layout: &Layout) -> Option<String> {
     let (scheme, replicas) = (layout.encoding()?.scheme, layout.norm);
     let (parity, spare) = (scheme.parity, replicas.saturating_sub(1));
-    let plural = if parity == 1 { "" } else { "s" };
+    let failures = plural::count(parity, "failure");
     (parity < spare).then(|| {
-        format!("encoding {scheme} survives {parity} failure{plural}, but {replicas} replicas survive {spare}")
+        format!(
+            "encoding {scheme} survives {failures}, but {} {spare}",
+            plural::phrase(replicas, "replica survives", "replicas survive")
+        )
     })
 }
 
@@ -258,8 +262,9 @@ fn too_few_domains(scheme: Scheme, layout: &Layout, found: usize, what: &str) ->
     let (needed, domain) = (scheme.shards(), FailureDomain::of(layout).map_or("?", FailureDomain::name));
     error_as!(
         InvalidInput,
-        "cannot encode {what}: {scheme} needs {needed} failure domains, but the cluster has {found} with \
+        "cannot encode {what}: {scheme} needs {}, but the cluster has {found} with \
          failure-domain={domain} and tier={}; add {domain}s, or choose fewer shards",
+        plural::count(needed, "failure domain"),
         layout.tier
     )
 }

@@ -8,6 +8,7 @@ use session::link::Link;
 use std::time::{Duration, Instant};
 use terminal::units;
 use types::InodeId;
+use types::plural;
 use wire::details::Usage;
 use wire::directory_snapshots::is_in_snapshot;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
@@ -95,8 +96,7 @@ impl Files<'_> {
             {
                 let (bytes, files) = (units::bytes(report.used.bytes), report.used.files);
                 observer.note(&format!(
-                    "{owner} is over its quota in `{path}`, with {bytes} in {files} files; it cannot add more until some are deleted"
-                ));
+                    "{owner} is over its quota in `{path}`, with {bytes} in {}; it cannot add more until some are deleted", plural::count(files, "file")));
             }
             Ok(())
         })

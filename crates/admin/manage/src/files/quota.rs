@@ -8,6 +8,7 @@ use session::error::{ErrorKind, OrError};
 use session::link::Link;
 use terminal::units;
 use types::InodeId;
+use types::plural;
 use wire::details::{Quota, Space, Usage};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::owner_quotas::UNLIMITED;
@@ -76,7 +77,8 @@ impl QuotaChange {
         if let Some(QuotaReport { used, .. }) = QuotaReport::fetch(link, ino)?.filter(QuotaReport::is_exceeded) {
             let (bytes, files) = (units::bytes(used.bytes), used.files);
             observer.note(&format!(
-                "`{path}` is over its quota, with {bytes} in {files} files; it cannot grow until some are deleted"
+                "`{path}` is over its quota, with {bytes} in {}; it cannot grow until some are deleted",
+                plural::count(files, "file")
             ));
         }
         Ok(())

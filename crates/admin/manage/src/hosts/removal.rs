@@ -10,6 +10,7 @@ use session::records::Record as _;
 use session::{bail_as, ensure_as, error_as, keys};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
+use types::plural;
 use types::{CsId, MdsId};
 use volume_admin::volumes::inventory::Inventory;
 use wire::access::{KeyKind, KeyRecord};
@@ -136,8 +137,8 @@ fn check_unused(cluster: &Cluster, topology: &Topology, host: &Host) -> anyhow::
 pub(super) fn remove(cluster: &Cluster, name: &str, on_progress: impl FnMut(&JobReport)) -> Result<Host> {
     let host = check(cluster, name)?;
     let key = if keys::find(cluster.name()?)?.is_some() { ", and revoke its key" } else { "" };
-    let (cs, mds) = (host.cs.len(), host.mds.len());
-    let question = format!("Remove host `{name}` with {cs} chunk server(s) and {mds} metadata server(s){key}?");
+    let (cs, mds) = (plural::count(host.cs.len(), "chunk server"), plural::count(host.mds.len(), "metadata server"));
+    let question = format!("Remove host `{name}` with {cs} and {mds}{key}?");
     if host.record.as_ref().is_some_and(|record| record.has_password) {
         cluster.observer().warn(&format!(
             "the removal deletes /etc/pstorage/{}.password on `{name}`; copy it first, or set a new password with \

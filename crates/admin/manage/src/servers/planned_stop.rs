@@ -4,6 +4,7 @@ use crate::hosts::Host;
 use session::{bail_as, ensure_as};
 use std::collections::BTreeSet;
 use std::fmt;
+use types::plural;
 use types::{CsId, Layout, MdsId};
 use wire::risks::Risks;
 use wire::status::{CsReport, CsState};
@@ -62,17 +63,20 @@ impl Obstacle {
     fn describe(&self, name: impl Fn(&str) -> String) -> String {
         match self {
             Obstacle::Quorum { remaining, needed } => format!(
-                "the cluster would lose its quorum and stop: {remaining} voting metadata server(s) would run, and it needs {needed}"
+                "the cluster would lose its quorum and stop: {} would run, and it needs {needed}",
+                plural::count(remaining, "voting metadata server")
             ),
             Obstacle::Replicas { file, remaining: 0, .. } => {
                 format!("{} would be unreadable: one of its chunks would have no usable replica", name(file))
             }
             Obstacle::Replicas { file, remaining, needed } => format!(
-                "writes to {} would wait: one of its chunks would have {remaining} usable replica(s), and needs {needed}",
-                name(file)
+                "writes to {} would wait: one of its chunks would have {}, and needs {needed}",
+                name(file),
+                plural::count(remaining, "usable replica")
             ),
             Obstacle::NewChunks { remaining, needed } => format!(
-                "writes to new chunks would wait: they need {needed} replica(s), and the other servers could take {remaining}"
+                "writes to new chunks would wait: they need {}, and the other servers could take {remaining}",
+                plural::count(needed, "replica")
             ),
             Obstacle::UncheckedReplicas => {
                 "writes may have to wait: the cluster has too many files to check the replicas of all".into()

@@ -3,10 +3,11 @@
 use super::{list, missing};
 use crate::{Destruction, Impact};
 use manage::Cluster;
+use types::plural;
 
 fn describe(names: &[String]) -> String {
     let quoted = list(&Vec::from_iter(names.iter().map(|name| format!("`{name}`"))));
-    format!("{} {quoted}", if names.len() == 1 { "mirror" } else { "mirrors" })
+    format!("{} {quoted}", plural::select(names.len(), "mirror", "mirrors"))
 }
 
 pub fn removal(names: &[String]) -> Destruction {

@@ -19,6 +19,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+use types::plural;
 
 /// How long a request waits for the checks of its operation, so that a refusal can be its response.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
@@ -151,7 +152,9 @@ pub fn roll_back(
 pub fn convert(call: Call, (Path(at), retry): (Path<InVolume>, Retry)) -> Result<Accepted, Error> {
     start(call, (Needs::NoScope, Some(at.volume.clone())), retry, move |cluster| {
         let all = cluster.snapshots().convert(&at.volume)?.into_iter();
-        Ok(all.map(|done| format!("{}: converted with {} snapshots", done.volume.name, done.snapshots)).collect())
+        Ok(all
+            .map(|done| format!("{}: converted with {}", done.volume.name, plural::count(done.snapshots, "snapshot")))
+            .collect())
     })
 }
 

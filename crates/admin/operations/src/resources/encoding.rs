@@ -9,6 +9,7 @@ use crate::{Call, Error};
 use manage::encoding::Conversion;
 use schemars::JsonSchema;
 use serde::Serialize;
+use types::plural;
 
 #[derive(Serialize, JsonSchema)]
 pub struct VolumeEncoding {
@@ -44,6 +45,10 @@ pub fn encode(call: Call, (Path(at), retry): (Path<InVolume>, Retry)) -> Result<
     start(call, (Needs::NoScope, Some(at.volume.clone())), retry, move |cluster| {
         let report = cluster.volumes().encode(&at.volume, Conversion::Wait)?;
         report.check()?;
-        Ok(vec![format!("{} of {} chunks are encoded", report.encoded_chunks, report.chunks)])
+        Ok(vec![format!(
+            "{} of {} encoded",
+            report.encoded_chunks,
+            plural::phrase(report.chunks, "chunk is", "chunks are")
+        )])
     })
 }

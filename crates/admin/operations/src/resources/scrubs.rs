@@ -9,6 +9,7 @@ use manage::scrub::{PathReport, ScrubStatus};
 use manage::{ErrorKind, Observer};
 use schemars::JsonSchema;
 use serde::Serialize;
+use types::plural;
 
 /// The counts of blocks are those since the chunk servers started, and include the background scrub.
 #[derive(Serialize, JsonSchema)]
@@ -60,8 +61,12 @@ pub fn start(call: Call, (): ()) -> Result<Json<Scrub>, Error> {
 
 fn conclude(volume: &str, report: &PathReport) -> Result<Vec<String>, Error> {
     let totals = &report.totals;
-    let counts =
-        format!("{} blocks verified, {} corrupt, {} repaired", totals.checked, totals.corrupt, totals.repaired);
+    let counts = format!(
+        "{} verified, {} corrupt, {} repaired",
+        plural::count(totals.checked, "block"),
+        totals.corrupt,
+        totals.repaired
+    );
     if !report.is_healthy() {
         let advice = "see `pstorage status` and the events";
         Err(Error::of(ErrorKind::Other, format!("volume `{volume}` has data that is not intact ({counts}); {advice}")))

@@ -3,13 +3,13 @@
 use super::rebuilds::list_hosts;
 use super::{Rebuild, Rebuilds, capacity, waiting};
 use crate::advice::Advice;
-use crate::plural::{count, select};
 use crate::warning::Part;
 use crate::{Step, Verdict, Warning};
 use ::capacity::{Capacity, Estimate, needs_strict_domains};
 use session::monitor::Snapshot;
 use std::collections::BTreeSet;
 use terminal::{escape, units};
+use types::plural::{count, select};
 use warning_codes::WarningCode;
 use wire::jobs::Job;
 use wire::settings::STRICT_DOMAINS;

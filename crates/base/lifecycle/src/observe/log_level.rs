@@ -5,6 +5,7 @@ use crate::logging;
 use net::Loop;
 use terminal::units;
 use types::Nanos;
+use types::plural;
 
 /// Intervals between checks of the log level setting, and between load statistics lines.
 const SETTINGS_INTERVAL: Nanos = Nanos::from_secs(1);
@@ -44,10 +45,11 @@ impl LogLevel {
             let [read, written] = [l.read_bytes, l.write_bytes].map(|b| units::bytes(l.rate(b) as u64));
             tracing::debug!(
                 "load: read {read}/s, write {written}/s, {:.0} flushes/s, latency avg {} us, max {} us; \
-                 {connections} connections",
+                 {}",
                 l.rate(l.flushes),
                 l.average(),
-                l.slowest
+                l.slowest,
+                plural::count(connections, "connection")
             );
         }
     }

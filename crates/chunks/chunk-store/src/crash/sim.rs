@@ -23,6 +23,7 @@ use host::memory::{MemoryDisk, MemoryRing};
 use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use types::plural;
 use types::rng::Rng;
 use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq, UNIT};
 use wire::{WriteHeader, WriteKind, flags};
@@ -644,7 +645,7 @@ impl Sim<'_> {
             self.take_effects()?;
         }
         if !self.waiting.is_empty() {
-            return Err(format!("{} requests never completed", self.waiting.len()));
+            return Err(format!("{} never completed", plural::count(self.waiting.len(), "request")));
         }
         self.disk.power_cut(|| false);
         let before = self.store.usage();
@@ -690,7 +691,12 @@ fn conflicts(a: &DiskOp, b: &DiskOp) -> bool {
 
 fn compare(v: &Version, first: u32, count: u32, data: &[u8], crcs: &[u32]) -> Res<()> {
     if data.len() != (count * BLOCK) as usize || crcs.len() != count as usize {
-        return Err(format!("read returned {} bytes and {} checksums for {count} blocks", data.len(), crcs.len()));
+        return Err(format!(
+            "read returned {} bytes and {} checksums for {}",
+            data.len(),
+            crcs.len(),
+            plural::count(count, "block")
+        ));
     }
     let mut want = vec![0; BLOCK as usize];
     for (i, (b, c)) in data.chunks(BLOCK as usize).zip(crcs).enumerate() {

@@ -20,6 +20,7 @@ use crate::replicas::ReplicaTable;
 use host::disk::Directory;
 use std::collections::BTreeSet;
 use types::ChunkId;
+use types::plural;
 
 /// The results of recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -80,7 +81,9 @@ pub(crate) fn make_space(
         if !report.truncated.is_empty() {
             return Err(StoreError::NoSpace { need: need.into(), free: grower.space.free_blocks(), coming: 0 });
         }
-        report.events.push(format!("no free extent of {need} blocks; some blocks stay in the journal"));
+        report
+            .events
+            .push(format!("no free extent of {}; some blocks stay in the journal", plural::count(need, "block")));
         break;
     }
     while is_paged

@@ -5,6 +5,7 @@ use super::MdsLink;
 use crate::replicas::Context;
 use crate::work::Work;
 use chunk_store::ChunkStore;
+use types::plural;
 use types::{ChunkId, Incarnation, Term};
 use wire::CsToMds;
 
@@ -94,9 +95,9 @@ impl MdsLink {
         cx.replicas.set_registered(false);
         cx.replicas.set_reconciled(false);
         Some(format!(
-            "its store is older than the one it last ran on (restored from a backup or snapshot?); its {} replicas are not \
+            "its store is older than the one it last ran on (restored from a backup or snapshot?); its {} not \
              served until they have been checked against the other replicas and repaired",
-            cx.store().replicas().count()
+            plural::phrase(cx.store().replicas().count(), "replica is", "replicas are")
         ))
     }
     pub fn on_marked_unclean(&mut self) {

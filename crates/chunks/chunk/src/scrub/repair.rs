@@ -9,6 +9,7 @@ use crate::work::{ScrubTask, Work};
 use bytes::Bytes;
 use chunk_store::{Area, BadBlock, Done, Extent};
 use host::buffer::AlignedBuf;
+use types::plural;
 use types::{BLOCK, ChunkId, CsId, MdsId, Member, Nanos, NodeId};
 use wire::Msg;
 use wire::events::Kind;
@@ -39,7 +40,11 @@ impl Scrubber {
         self.repairs_due = cx.now;
         self.counts.found += new;
         if new > 0 {
-            cx.log(format!("chunk {chunk}: checksum mismatch in {new} blocks, starting at block {}", bad[0].block));
+            cx.log(format!(
+                "chunk {chunk}: checksum mismatch in {}, starting at block {}",
+                plural::count(new, "block"),
+                bad[0].block
+            ));
         }
     }
 
@@ -106,11 +111,12 @@ impl Scrubber {
                 m.lost.extend(newly_lost.iter().copied());
                 if let Some(first) = newly_lost.first() {
                     let text = format!(
-                        "LOST: {} blocks of chunk {chunk} starting at offset {} are corrupt on chunk server \
+                        "LOST: {} of chunk {chunk} starting at offset {} {} corrupt on chunk server \
                          {} and no other replica has them; reads fail until the blocks are rewritten or an \
                          intact replica comes back online",
-                        newly_lost.len(),
+                        plural::count(newly_lost.len(), "block"),
                         u64::from(*first) * u64::from(BLOCK),
+                        plural::select(newly_lost.len(), "is", "are"),
                         cx.cfg.cs
                     );
                     cx.log(text.clone());

@@ -6,6 +6,7 @@ use crate::stripes::Rebuilt;
 use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet};
 use types::ChunkId;
+use types::plural;
 use wire::events::Kind;
 
 #[derive(Debug, Default)]
@@ -85,8 +86,10 @@ impl Scrubber {
         if newly_lost > 0 {
             let (cs, ino) = (cx.cfg.cs, cx.store().replica(stripe).map_or(0, |shard| shard.file.0));
             let text = format!(
-                "LOST: {newly_lost} blocks of stripe {stripe} of inode {ino} are corrupt on chunk server {cs} and cannot be \
-                 decoded; reads fail until the blocks are rewritten"
+                "LOST: {} of stripe {stripe} of inode {ino} {} corrupt on chunk server {cs} and cannot be \
+                 decoded; reads fail until the blocks are rewritten",
+                plural::count(newly_lost, "block"),
+                plural::select(newly_lost, "is", "are")
             );
             self.counts.found += u64::from(newly_lost);
             cx.log(text.clone());

@@ -118,7 +118,7 @@ fn a_block_corrupt_on_all_replicas_is_reported_lost_until_rewritten() {
         assert_eq!((r.found, r.mended, r.lost, r.given_up), (1, 0, 1, 0), "{r:?}");
     }
     w.run(ms(1500));
-    assert!(w.events.iter().any(|n| n.starts_with("LOST: 1 blocks of chunk")), "{:?}", w.events);
+    assert!(w.events.iter().any(|n| n.starts_with("LOST: 1 block of chunk")), "{:?}", w.events);
     // The returned data fails its checksum: the server does not make up content.
     w.ctl(1, DataCtl::Read { req: req(1, 1, 20), id: 9, offset: 8 * BLOCK, length: BLOCK });
     let read = w.take().into_iter().find_map(|x| if let Msg::Read(m) = x.2 { Some(m) } else { None }).unwrap();

@@ -7,6 +7,7 @@ use session::link::Link;
 use session::observer::Observer;
 use session::{bail_as, ensure_as};
 use std::collections::BTreeMap;
+use types::plural;
 use types::{INLINE_MAX, InodeId};
 use wire::details::{Quota, Space, Usage};
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome};
@@ -152,7 +153,7 @@ pub(super) fn choose_order(link: &mut Link, differences: &[Difference], observer
     for ((_, owner), demand) in &demands {
         let lacking = match demand.excess(demand.removed) {
             Usage { bytes: 0, files: 0 } => continue,
-            Usage { bytes: 0, files } => format!("{files} files"),
+            Usage { bytes: 0, files } => plural::count(files, "file"),
             Usage { bytes, .. } => format!("{bytes} bytes"),
         };
         let whose = owner.map_or("a quota".into(), |owner| format!("the quota of {owner}"));

@@ -12,6 +12,7 @@ use ha_control::store::Store;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use types::plural;
 
 /// Show the state of the nodes and resources.
 #[derive(clap::Args)]
@@ -102,8 +103,8 @@ impl CrmMon {
         console.print("Cluster Summary:");
         console.print("  * Stack: pstorage");
         console.print(&format!("  * Current DC: {controller}"));
-        console.print(&format!("  * {} nodes configured", status.nodes.len()));
-        console.print(&format!("  * {} resource instances configured", instances(status)));
+        console.print(&format!("  * {} configured", plural::count(status.nodes.len(), "node")));
+        console.print(&format!("  * {} configured", plural::count(instances(status), "resource instance")));
         status.warnings.iter().for_each(|(_, message)| console.print(&format!("  * WARNING: {message}")));
         console.print("");
         console.print("Node List:");

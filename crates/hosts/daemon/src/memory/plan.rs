@@ -4,6 +4,7 @@ use super::Budget;
 use chunk::{Bounds, Caches};
 use serde::Serialize;
 use terminal::units;
+use types::plural;
 
 const MIB: u64 = 1 << 20;
 /// The least that [`Budget::Auto`] leaves to the operating system and to other programs.
@@ -228,8 +229,7 @@ impl Plan {
     pub fn shortage(&self) -> Option<String> {
         let disks = match self.machine.disks {
             0 => String::new(),
-            1 => " for 1 disk".into(),
-            count => format!(" for {count} disks"),
+            count => format!(" for {}", plural::count(count, "disk")),
         };
         let remedy = if matches!(self.setting, Budget::Bytes(_)) { "Raise the budget" } else { "Add memory" };
         let or_fewer = if self.machine.disks > 1 { ", or use fewer disks" } else { "" };

@@ -14,6 +14,7 @@ use session::{keys, node};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 use terminal::units;
+use types::plural;
 
 /// 2025-01-01, in seconds since the Unix epoch. An earlier time comes from a clock that was never set.
 const EARLIEST_TIME: u64 = 1_735_689_600;
@@ -37,7 +38,7 @@ impl Problems {
             [only] => bail!("{only}; nothing was changed"),
             all => {
                 all.iter().for_each(|problem| observer.note(problem));
-                bail!("found {} problems; nothing was changed", all.len())
+                bail!("found {}; nothing was changed", plural::count(all.len(), "problem"))
             }
         }
     }

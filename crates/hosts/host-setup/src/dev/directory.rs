@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use session::cluster::{BOOTSTRAP_LIST, MDS_PORT, config_dirs};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use types::plural;
 
 /// The contents of `dev.json`.
 #[derive(Serialize, Deserialize)]
@@ -37,11 +38,11 @@ pub fn open_dir(dir: &Path, a: &DevOptions) -> Result<(DevConfig, bool)> {
         }
         if f.mds != a.mds || f.cs > a.cs {
             bail!(
-                "`{}` was created with {} metadata servers and {} chunk servers; start it with --mds {} --cs \
+                "`{}` was created with {} and {}; start it with --mds {} --cs \
                  {} (or more chunk servers)",
                 dir.display(),
-                f.mds,
-                f.cs,
+                plural::count(f.mds, "metadata server"),
+                plural::count(f.cs, "chunk server"),
                 f.mds,
                 f.cs
             );

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail};
 use daemon::journal::{self, MIN_MIB};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use types::plural;
 
 /// Largest recommended journal, in MiB. A shutdown, or a start after a crash, has to write its contents to the slow
 /// disk.
@@ -88,10 +89,10 @@ pub fn advise(name: &str, a: &AdviceOptions) -> Result<Vec<Advice>> {
         let point = a.mount.as_ref().filter(|_| i + 1 == devices.len());
         let Some(Split { journal, cache }) = split(*free, servers.len() as u64, point.is_some()) else {
             bail!(
-                "`{}` has {free} MiB free, too little for {} journals of at least {MIN_MIB} MiB plus a \
+                "`{}` has {free} MiB free, too little for {} of at least {MIN_MIB} MiB plus a \
                  reserve; free up space or add another --ssd",
                 device.display(),
-                servers.len()
+                plural::count(servers.len(), "journal")
             );
         };
         lines.push(Advice::Note(format!(

@@ -1,6 +1,7 @@
 //! Decides what to report about the health of a volume and of the plug-in's key.
 
 use bpfman_csi::v1::VolumeCondition;
+use types::plural;
 
 const DAY: u64 = 86_400;
 const KEY_WARNING_DAYS: u64 = 90;
@@ -50,7 +51,7 @@ pub fn key_problem(name: &str, expiry: u64, now: u64) -> Option<String> {
     let state = match expiry.saturating_sub(now).div_ceil(DAY) {
         0 => "has expired, so no claim can be created or mounted".into(),
         1 => "expires within a day".into(),
-        days @ ..=KEY_WARNING_DAYS => format!("expires in {days} days"),
+        days @ ..=KEY_WARNING_DAYS => format!("expires in {}", plural::count(days, "day")),
         _ => return None,
     };
     Some(format!("`{name}` {state}; if it cannot be renewed, create a new key, and put it in the chart's Secret"))

@@ -10,7 +10,8 @@ pub(super) struct Message {
     pub kind: Kind,
     #[cfg_attr(not(test), expect(dead_code))]
     pub fields: &'static [&'static str],
-    /// The wording, in which `{name}` stands for a field.
+    /// The wording, in which `{name}` stands for a field. `{name:chunk}` and `{name:chunk is|chunks are}` also add the
+    /// words that agree with that number.
     pub text: &'static str,
     /// The line that the state machine stores at feature level 1. It is replicated state and must not change.
     pub first_release: Option<&'static str>,
@@ -90,18 +91,18 @@ messages! {
         "the restore has quarantined all or a part of {file}, because {cause} after the backup; see `pstorage metadata report`";
     damage_marked(file): Lost, "{file} was marked as damaged, because its new content has lost data";
     damage_cleared(file): Lost, "{file} is no longer marked as damaged";
-    quarantine_released(files): Lost, "an operator accepted the loss of data in {files} quarantined files";
+    quarantine_released(files): Lost, "an operator accepted the loss of data in {files:quarantined file}";
     restore_finished(files, chunks): Restore,
-        "the restore has finished: {files} files may be stale or incomplete, and {chunks} chunks are lost; see `pstorage metadata report`";
+        "the restore has finished: {files:file} may be stale or incomplete, and {chunks:chunk is|chunks are} lost; see `pstorage metadata report`";
 
     // Metadata servers.
     leader_elected(mds, term): Leader, "metadata server {mds} became leader in term {term}";
     voters_changed(voters): MdsGroup, "voting metadata servers: {voters}";
     members_changed(voters, learners): MdsGroup, "voting metadata servers: {voters}; non-voting: {learners}";
     mds_unreachable(mds, address, responding, voters): MdsSilent,
-        "metadata server {mds} ({address}) is not responding; {responding} of {voters} voters are responding";
+        "metadata server {mds} ({address}) is not responding; {responding} of {voters:voter is|voters are} responding";
     mds_online(mds, address, after, responding, voters): MdsBack,
-        "metadata server {mds} ({address}) is responding again after {after}; {responding} of {voters} voters are responding";
+        "metadata server {mds} ({address}) is responding again after {after}; {responding} of {voters:voter is|voters are} responding";
     mds_behind(mds, address, lag): MdsBehind,
         "metadata server {mds} ({address}) is {lag} log entries behind; check for a slow disk or network";
     mds_caught_up(mds, address): MdsCaughtUp, "metadata server {mds} ({address}) has caught up";
@@ -111,7 +112,7 @@ messages! {
         "CRITICAL: metadata server states differ at log index {index} and no majority agrees; stop the cluster and compare \
          the servers' directories";
     log_corrupt(mds, count, file, offset, cause): LogCorrupt,
-        "metadata server {mds}: {count} log files are corrupt, starting with `{file}` at byte {offset} ({cause}); replacing \
+        "metadata server {mds}: {count:log file is|log files are} corrupt, starting with `{file}` at byte {offset} ({cause}); replacing \
          them with a new snapshot";
     log_repaired(mds): LogRepaired, "metadata server {mds}: log repaired";
 
@@ -120,17 +121,17 @@ messages! {
     cs_started_after_crash(cs, location): CsStarted,
         "chunk server {cs} ({location}) has started, after its host lost power or crashed";
     cs_restarting(cs, location, count): CsStarted,
-        "chunk server {cs} ({location}) has started {count} times since the last report; see its log for the cause";
+        "chunk server {cs} ({location}) has started {count:time} since the last report; see its log for the cause";
     cs_online(cs, location, after, running, servers): CsBack,
-        "chunk server {cs} ({location}) is responding again after {after}; {running} of {servers} chunk servers are running";
+        "chunk server {cs} ({location}) is responding again after {after}; {running} of {servers:chunk server is|chunk servers are} running";
     cs_online_after_crash(cs, location, after, running, servers): CsBack,
         "chunk server {cs} ({location}) is responding again after {after}, after its host lost power or crashed; {running} of \
-         {servers} chunk servers are running";
+         {servers:chunk server is|chunk servers are} running";
     cs_unreachable(cs, location, running, servers): CsSilent,
-        "chunk server {cs} ({location}) is not responding; {running} of {servers} chunk servers are running";
+        "chunk server {cs} ({location}) is not responding; {running} of {servers:chunk server is|chunk servers are} running";
     cs_blocking(cs, location, running, servers, chunks): CsSilent,
-        "chunk server {cs} ({location}) is not responding; {running} of {servers} chunk servers are running; writes to \
-         {chunks} chunks are blocked";
+        "chunk server {cs} ({location}) is not responding; {running} of {servers:chunk server is|chunk servers are} running; writes to \
+         {chunks:chunk} are blocked";
     cs_offline(cs, location, duration): CsOffline,
         "chunk server {cs} ({location}) has been offline for {duration}; its replicas are being rebuilt on other servers \
          where possible";
@@ -165,16 +166,16 @@ messages! {
     replica_dropped(chunk, cs, cause, detail): ReplicasDropped,
         "chunk {chunk} dropped its replica on chunk server {cs}: {cause}; {detail}";
     replicas_dropped(count, chunk, cs, cause, detail): ReplicasDropped,
-        "{count} chunks dropped their replicas on chunk server {cs}: {cause}; the first was chunk {chunk}: {detail}";
-    repair_running(degraded, chunks): Repair, "{degraded} of {chunks} chunks are degraded; the missing replicas are being rebuilt";
+        "{count:chunk dropped its replica|chunks dropped their replicas} on chunk server {cs}: {cause}; the first was chunk {chunk}: {detail}";
+    repair_running(degraded, chunks): Repair, "{degraded} of {chunks:chunk is|chunks are} degraded; the missing replicas are being rebuilt";
     repair_paused(degraded, chunks): Repair,
-        "{degraded} of {chunks} chunks are degraded; repair is paused until `pstorage jobs resume replicate`";
+        "{degraded} of {chunks:chunk is|chunks are} degraded; repair is paused until `pstorage jobs resume replicate`";
     repair_stuck(degraded, chunks): RepairStuck,
-        "{degraded} of {chunks} chunks are degraded; no other chunk server can store the missing replicas. Start the offline \
+        "{degraded} of {chunks:chunk is|chunks are} degraded; no other chunk server can store the missing replicas. Start the offline \
          servers or add one";
-    repaired(chunks, after): Repaired, "all {chunks} chunks are fully replicated again after {after}";
+    repaired(chunks, after): Repaired, "all chunks are fully replicated again after {after} ({chunks} in total)";
     recovery_suspended(hosts, limit): RecoverySuspended,
-        "recovery suspended: chunk servers on {hosts} hosts are offline, more than the limit of {limit} \
+        "recovery suspended: chunk servers on {hosts:host} are offline, more than the limit of {limit} \
          (mds.wd.max_offline_cs_hosts), so their replicas are not rebuilt. Check the network, or start some of the servers";
     recovery_resumed(): RecoveryResumed, "recovery resumed: enough hosts are back online";
     writes_lost(chunk, inode, last): Lost,
@@ -187,7 +188,7 @@ messages! {
          replicas once it is 95 % full";
     space_ok(percent): SpaceBack, "the cluster has free space again: {percent} % used";
     no_space(needed, found, missing): NoSpace,
-        "a file cannot grow: a new chunk needs {needed} chunk servers with free space, but there are {found} ({missing} \
+        "a file cannot grow: a new chunk needs {needed:chunk server} with free space, but there are {found} ({missing} \
          missing). Start or add chunk servers, or remove files";
     task_failing(detail): TaskFailing, "{detail}. Check the logs of the chunk servers";
     task_recovered(task): TaskRecovered, "{task} tasks are no longer failing";
@@ -205,15 +206,15 @@ messages! {
          replicas are kept. The client's requests go through another server if possible, and wait otherwise. Check the \
          network between the two hosts";
     writeback_lost(session, client, directories): WritebackLost,
-        "client {session} ({client}) has failed or is not responding, and lost its leases on {directories} directories; \
+        "client {session} ({client}) has failed or is not responding, and lost its leases on {directories:directory}; \
          its most recent changes are lost unless they were fsynced";
     writeback_refused(session, client, reason): WritebackLost,
         "client {session} ({client}) sent an invalid change ({reason}); that change and its later ones are lost";
     content_lost(session, client, files, first): WritebackLost,
-        "client {session} ({client}) lost its leases before it had written out {files} new files, starting with {first}; \
+        "client {session} ({client}) lost its leases before it had written out {files:new file}, starting with {first}; \
          they may be empty or incomplete, so write them again";
     content_lost_to_space(session, client, files, first): WritebackLost,
-        "client {session} ({client}) found no space for {files} new files, starting with {first}; they are empty or \
+        "client {session} ({client}) found no space for {files:new file}, starting with {first}; they are empty or \
          incomplete. Free some space and write them again";
 
     // Upgrades, metadata size and lost chunks.
@@ -221,7 +222,7 @@ messages! {
     snapshot_failed(mds, error): SnapshotFailed, "metadata server {mds} failed to write a snapshot, so its log keeps growing: {error}";
     memory_low(percent): MetadataFull,
         "the metadata uses {percent} % of mds.memory.limit; at the limit, creating files fails. Delete files or raise the limit";
-    quota_set(directory, bytes, files): Quota, "the quota of {directory} was set to {bytes} bytes and {files} files";
+    quota_set(directory, bytes, files): Quota, "the quota of {directory} was set to {bytes} bytes and {files:file}";
     quota_low(directory, used, limit, unit): QuotaLow,
         "{directory} holds {used} of the {limit} {unit} that its quota allows; delete files, or raise it with `pstorage set-attr`";
     owner_quota_set(owner, directory, bytes, files): Quota,
@@ -231,11 +232,11 @@ messages! {
          `pstorage attr set`";
     metadata_behind(cs): MdsDiffer,
         "chunk server {cs} has seen newer metadata than this cluster has, so files are unavailable; see `pstorage status`";
-    chunks_lost(count): Lost, "{count} chunks have no usable replica, and reading them fails; see `pstorage metadata lost`";
+    chunks_lost(count): Lost, "{count:chunk has|chunks have} no usable replica, and reading that data fails; see `pstorage metadata lost`";
     loss_accepted(replaced, zeroed): Lost,
-        "an operator accepted the loss of data: {replaced} chunks use an older replica or stripe, and {zeroed} read as zeros";
+        "an operator accepted the loss of data: {replaced:chunk uses|chunks use} an older replica or stripe, and {zeroed} read as zeros";
     stripe_loss_accepted(stripes): Lost,
-        "an operator accepted the loss of data in {stripes} stripes; trying to copy their remaining data shards";
+        "an operator accepted the loss of data in {stripes:stripe}; trying to copy the remaining data shards";
 
     // Volumes. `client` is the host and purpose of the process that reported the event.
     volume_created(volume, size, client): Volume, "volume {volume} of {size} bytes was created from {client}";
@@ -281,7 +282,7 @@ messages! {
     snapshot_schedule_failed(volume, error): SnapshotStore, "a scheduled snapshot of {volume} has failed: {error}";
     snapshots_full(volume): SnapshotStore, "the snapshots of {volume} have reached their size limit or quota, so writes that need a \
          copy fail; delete a snapshot or raise the limit";
-    base_replicas_raised(file, replicas): VolumeSnapshot, "the chunks of {file} that clones read get {replicas} replicas, like those \
+    base_replicas_raised(file, replicas): VolumeSnapshot, "the chunks of {file} that clones read get {replicas:replica}, like those \
          clones";
     base_decoded(file): VolumeSnapshot, "the retained data of {file} is being decoded, because its erasure coding survives fewer \
          failures than its clones";
@@ -321,7 +322,7 @@ messages! {
     node_joined(node, id, addresses): Node, "node {node} (id {id}) has joined from {addresses}";
     node_left(node): Node, "node {node} has left: its agent was stopped";
     node_failed(node, locks, memberships): NodeFailed,
-        "node {node} is not responding and its lease has expired; fencing it to release {locks} locks and {memberships} \
+        "node {node} is not responding and its lease has expired; fencing it to release {locks:lock} and {memberships} \
          group memberships";
     idle_node_failed(node): NodeFailed,
         "node {node} is not responding and its lease has expired; it is not fenced, because it has no locks or groups";
@@ -378,7 +379,7 @@ messages! {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::split_template;
+    use super::super::record::{split_field, split_template};
     use super::*;
     use std::collections::BTreeSet;
 
@@ -386,7 +387,7 @@ mod tests {
     fn every_template_uses_exactly_its_fields() {
         for message in ALL {
             for template in [message.text].into_iter().chain(message.first_release) {
-                let used: BTreeSet<&str> = split_template(template).1.map(|(name, _)| name).collect();
+                let used: BTreeSet<&str> = split_template(template).1.map(|(field, _)| split_field(field).0).collect();
                 assert_eq!(used, message.fields.iter().copied().collect(), "{}", message.name);
             }
         }

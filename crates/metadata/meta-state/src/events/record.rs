@@ -3,6 +3,7 @@
 use super::messages::{ALL, Message};
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
+use types::plural;
 use wire::events::format_line;
 
 /// The name of the message whose only field is a line that was worded elsewhere.
@@ -86,9 +87,21 @@ impl EventRecord {
     /// Replaces each `{name}` in a template with the value of that field.
     fn fill(&self, template: &str) -> String {
         let value = |name: &str| self.fields.iter().find(|(n, _)| n == name).map_or("?", |(_, value)| value);
+        let word = |field| match split_field(field) {
+            (name, None) => value(name).to_owned(),
+            (name, Some(words)) => match words.split_once('|') {
+                Some((one, many)) => plural::phrase(value(name), one, many),
+                None => plural::count(value(name), words),
+            },
+        };
         let (start, fields) = split_template(template);
-        fields.fold(start.to_owned(), |text, (name, literal)| text + value(name) + literal)
+        fields.fold(start.to_owned(), |text, (field, literal)| text + &word(field) + literal)
     }
+}
+
+/// Splits a template's field into its name and the words that follow its value.
+pub(super) fn split_field(field: &str) -> (&str, Option<&str>) {
+    field.split_once(':').map_or((field, None), |(name, words)| (name, Some(words)))
 }
 
 /// Returns the text before the first field of a template, and each field's name with the text that follows it.
@@ -125,6 +138,13 @@ mod tests {
             let record = message.record(message.fields.iter().map(|name| (name.to_string(), "7".into())).collect());
             assert_eq!(EventRecord::from_line(&record.first_release_line()).text(), record.text());
         }
+    }
+
+    #[test]
+    fn words_agree_with_the_numbers_in_an_event() {
+        assert!(messages::chunks_lost(1).text().starts_with("1 chunk has no usable replica"));
+        assert!(messages::chunks_lost(2).text().starts_with("2 chunks have no usable replica"));
+        assert!(messages::quarantine_released(1).text().ends_with(" 1 quarantined file"));
     }
 
     #[test]

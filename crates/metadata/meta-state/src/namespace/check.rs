@@ -7,6 +7,7 @@ use super::{FILE_MAX, LINK_MAX, ROOT, TARGET_MAX, xattr};
 use crate::kv::Kv;
 use crate::table::{self, DIRENT, INODE, KeyReader, ORPHAN, system};
 use std::collections::{BTreeMap, BTreeSet};
+use types::plural;
 use types::{INLINE_MAX, InodeId};
 use wire::names::{FileKind, XATTR_ALL_MAX, XATTR_LIST_MAX};
 
@@ -109,8 +110,10 @@ impl Namespace {
             };
             if !valid {
                 return Err(format!(
-                    "inode {ino} ({:?}): size {} does not match inline data length {body:?} or {} entries",
-                    i.kind, i.size, s.entries
+                    "inode {ino} ({:?}): size {} does not match inline data length {body:?} or {}",
+                    i.kind,
+                    i.size,
+                    plural::count(s.entries, "entry")
                 ));
             }
             if i.kind == FileKind::Dir && *ino != ROOT && (s.names != 1 || s.in_dir != Some(i.parent)) {

@@ -9,6 +9,7 @@ use super::scan::{Candidate, Goal, garbage_blocks};
 use crate::servers::Priority;
 use crate::servers::shard_targets::{Needed, Targets};
 use meta_state::StripeRecord;
+use types::plural;
 use types::{BLOCK, ChunkId, CsId, Layout, Nanos, Scheme};
 
 /// After this long, the servers have usually deleted what a conversion has replaced, and have reported their space.
@@ -135,7 +136,8 @@ impl EncodingHandler<'_> {
         let has_stopped_server = || self.servers.iter().any(|(_, server)| !server.is_running(cx.now));
         chosen.ok_or_else(|| match targets.domains(CsId::NONE) {
             domains if domains < count => Obstacle::Lasting(format!(
-                "{scheme} needs {count} failure domains, and there are {domains}; add servers or choose a smaller scheme"
+                "{scheme} needs {}, and there are {domains}; add servers or choose a smaller scheme",
+                plural::count(count, "failure domain")
             )),
             _ if has_stopped_server() && targets.choose_with_reserves(0, &[], seed).is_none() => {
                 Obstacle::Passing("too few chunk servers are running")

@@ -5,6 +5,7 @@ use super::monitor::seconds;
 use crate::observations::{Observations, Streak};
 use meta_state::ROOT;
 use std::collections::BTreeMap;
+use types::plural;
 use types::{ChunkId, CsId, Layout};
 use wire::health::{Failing, Health, Shortage, Task};
 use wire::jobs::Job;
@@ -91,10 +92,14 @@ impl Reporter<'_> {
         let age = seconds(self.cx.now.since(streak.since));
         let outcome = match (streak.failures, streak.cause) {
             (0, _) => format!("has not finished in {age}"),
-            (n, None) => format!("has failed {n} times in {age}"),
-            (n, Some(cause)) => format!("has failed {n} times in {age}: {cause}"),
+            (n, None) => format!("has failed {} in {age}", plural::count(n, "time")),
+            (n, Some(cause)) => format!("has failed {} in {age}: {cause}", plural::count(n, "time")),
         };
-        let others = if cases.len() > 1 { format!("; {} chunks are affected", cases.len()) } else { String::new() };
+        let others = if cases.len() > 1 {
+            format!("; {} affected", plural::phrase(cases.len(), "chunk is", "chunks are"))
+        } else {
+            String::new()
+        };
         Some(format!(
             "{subject} chunk {chunk} (inode {}, chunk servers {}) {outcome}{others}",
             record.ino,

@@ -7,6 +7,7 @@ use serde_json::json;
 use session::cluster::ClusterSpec;
 use std::path::PathBuf;
 use terminal::units;
+use types::plural;
 
 /// Write a consistent backup of the metadata while the cluster runs.
 #[derive(clap::Args)]
@@ -58,7 +59,11 @@ pub fn verify(a: &Verify) -> Result<()> {
         );
     } else {
         println!("The backup is intact: cluster `{name}` ({id}) as of {}.", units::time(time));
-        println!("It has {inodes} files and directories, and {chunks} chunks.");
+        println!(
+            "It has {}, and {}.",
+            plural::phrase(inodes, "file or directory", "files and directories"),
+            plural::count(chunks, "chunk")
+        );
     }
     Ok(())
 }

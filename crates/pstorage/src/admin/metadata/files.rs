@@ -10,6 +10,7 @@ use session::observer::Observer;
 use std::process::ExitCode;
 use terminal::exit::UNHEALTHY;
 use terminal::units;
+use types::plural;
 use wire::admin::{AffectedFile, FileProblem};
 
 #[derive(clap::Args)]
@@ -102,7 +103,7 @@ pub fn report(at: &ClusterSpec, a: &List) -> Result<()> {
             "So are iSCSI targets, CHAP accounts, reservations and the HA configuration; repeat later changes to them."
         );
     }
-    println!("{} {} may be stale or incomplete.", files.len(), if files.len() == 1 { "file" } else { "files" });
+    println!("{} may be stale or incomplete.", plural::count(files.len(), "file"));
     print_files(&files, clones);
     if !volumes.is_empty() {
         println!();
@@ -137,7 +138,10 @@ pub fn accept_loss(at: &ClusterSpec, a: &AcceptLoss) -> Result<()> {
         true => println!("{}", json!({ "readable": readable, "lost": left.iter().map(file_json).collect::<Value>() })),
         false if readable == 0 => println!("No file has become readable."),
         false if readable == 1 => println!("1 file is readable again. `metadata report` lists it."),
-        false => println!("{readable} files are readable again. `metadata report` lists them."),
+        false => println!(
+            "{} readable again. `metadata report` lists them.",
+            plural::phrase(readable, "file is", "files are")
+        ),
     }
     if readable > 0 && !a.json {
         println!(

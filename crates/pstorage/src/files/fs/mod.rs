@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use terminal::{compat, output, units};
 use transfer::{GetOptions, PutOptions, Summary, endangered};
+use types::plural;
 
 /// Work with files without a mount: copy, list, remove, snapshot and clone them, and see who locks them.
 #[derive(clap::Args)]
@@ -288,7 +289,11 @@ fn print_json(command: &str, s: &Summary) {
 
 fn already_present(s: &Summary, resume: bool) -> String {
     match resume {
-        true => format!("; {} files and {} were already present", s.skipped_files, units::bytes(s.skipped_bytes)),
+        true => format!(
+            "; {} and {} were already present",
+            plural::count(s.skipped_files, "file"),
+            units::bytes(s.skipped_bytes)
+        ),
         false => String::new(),
     }
 }

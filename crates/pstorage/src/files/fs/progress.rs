@@ -4,6 +4,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use terminal::units;
 use transfer::Summary;
+use types::plural;
 
 /// Creates a bar for a total of `bytes`. Pass 0 if the total is not known yet.
 pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
@@ -23,5 +24,5 @@ pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
 pub fn totals(s: &Summary) -> String {
     let secs = s.elapsed.as_secs_f64();
     let rate = units::bytes((s.bytes as f64 / secs.max(0.001)) as u64);
-    format!("{} files, {} in {secs:.1} s ({rate}/s)", s.files, units::bytes(s.bytes))
+    format!("{}, {} in {secs:.1} s ({rate}/s)", plural::count(s.files, "file"), units::bytes(s.bytes))
 }

@@ -4,6 +4,7 @@ use crate::observer::Terminal;
 use anyhow::Result;
 use manage::Observer;
 use transfer::endangered::Endangered;
+use types::plural;
 
 /// The number of files that are named.
 const LISTED_MAX: usize = 10;
@@ -21,11 +22,18 @@ impl Consent {
     pub fn warn(&self, files: &[Endangered]) -> bool {
         let terminal = Terminal::default().assuming_yes(self.yes);
         for Endangered { path, snapshots } in files.iter().take(LISTED_MAX) {
-            let count = if *snapshots == 1 { "its snapshot".into() } else { format!("its {snapshots} snapshots") };
+            let count = if *snapshots == 1 {
+                "its snapshot".into()
+            } else {
+                format!("its {}", plural::count(snapshots, "snapshot"))
+            };
             terminal.warn(&format!("this command deletes the file {path:?} with {count}"));
         }
         if files.len() > LISTED_MAX {
-            terminal.warn(&format!("it also deletes the snapshots of {} more files", files.len() - LISTED_MAX));
+            terminal.warn(&format!(
+                "it also deletes the snapshots of {}",
+                plural::count(files.len() - LISTED_MAX, "more file")
+            ));
         }
         !files.is_empty() && terminal.can_ask()
     }

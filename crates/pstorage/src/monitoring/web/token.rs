@@ -10,6 +10,7 @@ use serde_json::json;
 use session::cluster::ClusterSpec;
 use session::keys::unix_time;
 use terminal::table::{Cell, Table};
+use types::plural;
 use web_access::WebAccess;
 use web_access::tokens::{WebToken, WebTokenOptions};
 use web_access::users::WebRole;
@@ -109,7 +110,7 @@ pub fn run(at: &ClusterSpec, command: &Command, as_json: bool) -> Result<()> {
             let count = revocation.run(&cluster, *yes, |cluster| Ok(cluster.web_tokens().revoke(name)?))?.len();
             let text = match count {
                 1 => format!("Revoked token `{name}`."),
-                _ => format!("Revoked {count} tokens named `{name}`."),
+                _ => format!("Revoked {} named `{name}`.", plural::count(count, "token")),
             };
             Outcome { text, json: json!({ "name": name, "count": count }) }.print(as_json);
         }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use terminal::{escape, units};
+use types::plural;
 
 /// Check that all backups in a target can be restored.
 #[derive(clap::Args)]
@@ -195,5 +196,5 @@ fn list_to_be_deleted(backups: &[Backup], output: Output) {
 }
 
 fn count(backups: usize) -> String {
-    format!("{backups} backup{}", if backups == 1 { "" } else { "s" })
+    plural::count(backups, "backup")
 }

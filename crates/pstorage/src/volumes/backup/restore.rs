@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use terminal::{escape, units};
+use types::plural;
 
 #[derive(clap::Args)]
 struct Selection {
@@ -190,7 +191,7 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
         let restored = Cluster::new(at.clone()).with_observer(observer).backups().restore_path(&found, path)?;
         let (id, time, files, size) =
             (short_id(found.backup.id), time_of(&found.backup), restored.files, restored.size);
-        let amount = format!("{files} {}, {}", if files == 1 { "entry" } else { "entries" }, units::bytes(size));
+        let amount = format!("{}, {}", plural::count(files, "entry"), units::bytes(size));
         let text = format!("Restored `{}` from backup {id} of {time} as `{path}`: {amount}.", found.path);
         let json = json!({ "backup": backup_json(&found.backup), "path": path, "size": size, "files": files, "damaged_files": restored.damaged });
         output.line(json, &escape::text(&text));

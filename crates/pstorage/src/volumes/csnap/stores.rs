@@ -12,6 +12,7 @@ use serde_json::json;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use terminal::{exit, units};
+use types::plural;
 
 /// Create a snapshot store for an origin.
 #[derive(clap::Args)]
@@ -84,7 +85,7 @@ pub fn remove(at: &ClusterSpec, a: &Remove) -> Result<Outcome> {
     let options = RemoveOptions { destroy_snapshots: a.yes || std::io::stdin().is_terminal(), force: a.force };
     let cluster = Terminal::default().assuming_yes(a.yes).manage(at);
     let Removed { id, snapshots, lost_clones } = cluster.stores().remove(&a.store, &options)?;
-    let mut text = format!("Removed snapshot store {id} with {snapshots} snapshots.");
+    let mut text = format!("Removed snapshot store {id} with {}.", plural::count(snapshots, "snapshot"));
     if !lost_clones.is_empty() {
         text += &format!(" Delete its clones, which can no longer be read: {}.", lost_clones.join(", "));
     }

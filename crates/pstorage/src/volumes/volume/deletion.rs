@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 
 /// Delete volumes or snapshots, unless they are in use.
 #[derive(clap::Args)]
@@ -136,7 +137,12 @@ fn delete_several(cluster: &Cluster, a: &Delete, as_json: bool) -> Result<()> {
     if as_json {
         println!("{}", json!({ "deleted": deleted, "failed": failed }));
     }
-    ensure!(failed.is_empty(), "{} of {} deletions have failed", failed.len(), names.len());
+    ensure!(
+        failed.is_empty(),
+        "{} of {} failed",
+        failed.len(),
+        plural::phrase(names.len(), "deletion has", "deletions have")
+    );
     Ok(())
 }
 
@@ -212,12 +218,12 @@ fn purge_selected(volumes: &Volumes, a: &Purge) -> Result<Outcome> {
     let Purged { volumes: purged, mut failures } = volumes.purge(selected)?;
     if total > 1 && !failures.is_empty() {
         failures.iter().for_each(|error| eprintln!("pstorage: {error:#}"));
-        bail!("{} of {total} deleted volumes could not be purged", failures.len());
+        bail!("{} of {} could not be purged", failures.len(), plural::count(total, "deleted volume"));
     } else if let Some(error) = failures.pop() {
         return Err(error.into());
     }
     Ok(Outcome {
-        text: format!("Purged {} deleted volume{}.", purged.len(), if purged.len() == 1 { "" } else { "s" }),
+        text: format!("Purged {}.", plural::count(purged.len(), "deleted volume")),
         json: json!({ "purged": purged.iter().map(printed::volumes::deleted_summary).collect::<Value>() }),
     })
 }

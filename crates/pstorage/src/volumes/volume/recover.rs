@@ -7,6 +7,7 @@ use manage::volumes::{RecoverOptions, Recovered};
 use manage::{Cluster, ClusterSpec};
 use operations::destructive;
 use serde_json::{Value, json};
+use types::plural;
 
 /// Make volumes usable again after a restore of the metadata.
 #[derive(clap::Args)]
@@ -61,7 +62,7 @@ pub fn recover(at: &ClusterSpec, a: &Recover, as_json: bool) -> Result<()> {
     }
     if failures.len() > 1 {
         failures.iter().for_each(|(_, error)| eprintln!("pstorage: {error:#}"));
-        bail!("{} volumes have not been recovered", failures.len());
+        bail!("{} not been recovered", plural::phrase(failures.len(), "volume has", "volumes have"));
     }
     failures.pop().map_or(Ok(()), |(_, error)| Err(error.into()))
 }

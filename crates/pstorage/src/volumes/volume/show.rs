@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use terminal::escape;
 use terminal::table::{Cell, Table};
 use terminal::units;
+use types::plural;
 
 fn used(usage: Usage) -> String {
     format!("{}{}", if usage.is_exact { "" } else { "<= " }, units::bytes(usage.bytes))
@@ -165,7 +166,11 @@ fn print_details(details: VolumeDetails, json: &Value) {
             overview::stripes::attributes(&volume.layout).map(|(scheme, after)| format!("{scheme} after {after}")),
         ),
         ("encryption key", volume.encryption_key.as_ref().map(|key| escape::text(key).to_string())),
-        ("for clones", replicas_for_clones.map(|count| format!("{count} replicas of the chunks that they read"))),
+        (
+            "for clones",
+            replicas_for_clones
+                .map(|count| format!("{} of the chunks that they read", plural::count(count, "replica"))),
+        ),
         ("backup schedule", backup_schedule.map(|name| escape::text(&name).to_string())),
         ("mirror", is_mirror_copy.then(|| "read-only copy; see `pstorage mirror status`".into())),
         ("clone of", clone_of.map(|base| base.to_string())),

@@ -12,6 +12,7 @@ use overview::snapshots::listing_lines;
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::units;
+use types::plural;
 
 #[derive(clap::Args)]
 pub struct EngineChoice {
@@ -148,7 +149,9 @@ pub struct Convert {
 
 pub fn convert(at: &ClusterSpec, a: &Convert) -> Result<Outcome> {
     let all = Terminal::default().quiet(a.quiet).assuming_yes(a.yes).manage(at).snapshots().convert(&a.name)?;
-    let parts = all.iter().map(|c| format!("Converted volume `{}` with {} snapshots.", c.volume.name, c.snapshots));
+    let parts = all
+        .iter()
+        .map(|c| format!("Converted volume `{}` with {}.", c.volume.name, plural::count(c.snapshots, "snapshot")));
     let text = match all.is_empty() {
         true => format!("Volume `{}` does not use csnap, so there is nothing to convert.", a.name),
         false => Vec::from_iter(parts).join(" "),

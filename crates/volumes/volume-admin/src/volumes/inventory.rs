@@ -7,6 +7,7 @@ use session::leader::Leader;
 use session::monitor::Connection;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use types::plural;
 use types::{ChunkId, ClusterId, CsId, InodeId, NodeId};
 use wire::stripes::FileEncoding;
 use wire::volume::attachment::Role;
@@ -31,7 +32,7 @@ pub struct Locality {
 impl std::fmt::Display for Locality {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (100 * self.local_chunks).checked_div(self.chunks) {
-            Some(percent) => write!(f, "{percent}% ({} of {} chunks)", self.local_chunks, self.chunks),
+            Some(percent) => write!(f, "{percent}% ({} of {})", self.local_chunks, plural::count(self.chunks, "chunk")),
             None => f.write_str("none, because the volume is empty"),
         }
     }

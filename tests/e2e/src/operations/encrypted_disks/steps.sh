@@ -39,7 +39,7 @@ create_cluster() {
 	refused 'directory on an unencrypted disk' $init /srv/disk
 	test -z "$(wipefs /dev/vdb)"
 	$init /dev/vdb
-	eventually shows 'the disks of 1 of 1 chunk servers and 1 of 1 metadata servers' pstorage status
+	eventually shows 'the disks of 1 of 1 chunk server and 1 of 1 metadata server' pstorage status
 	cryptsetup open --test-passphrase /dev/vdb <<<$KEY
 }
 

@@ -120,7 +120,7 @@ fn a_scrub_passes_over_a_chunk_that_has_never_been_written() -> Result<()> {
     let scrubbed = c.wait_status("the chunk server", is_back).and_then(|_| c.ok("scrub /d"));
     c.sh(&format!("kill -CONT {mount}"))?;
     let report = scrubbed?;
-    ensure!(report.contains("1 chunks"), "{report}");
+    ensure!(report.contains("1 chunk,"), "{report}");
     Ok(())
 }
 
