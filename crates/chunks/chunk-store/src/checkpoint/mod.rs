@@ -72,7 +72,6 @@ pub(crate) enum Phase {
 /// What the records since the last capture add to a replay, without taking journal space for it.
 #[derive(Default)]
 struct ReplayWork {
-    records: u64,
     redirected_units: u64,
     deltas: u64,
     copies: u64,
@@ -127,6 +126,8 @@ pub(crate) struct Checkpoints {
     ops_left: u32,
     captured: Option<Captured>,
     replay_work: ReplayWork,
+    /// The journal may have records that no checkpoint has tried to merge.
+    has_new_records: bool,
     deferred_frees: VecDeque<DeferredFree>,
     /// The next superblock of a paged store has at least this format.
     wanted_format: u16,
@@ -152,6 +153,7 @@ impl Checkpoints {
             ops_left: 0,
             captured: None,
             replay_work: ReplayWork::default(),
+            has_new_records: true,
             deferred_frees: VecDeque::new(),
             wanted_format: PAGED_FORMAT,
         }
@@ -222,8 +224,8 @@ impl Checkpoints {
         self.replay_work.redirected_units += ext.redirects.len() as u64;
         self.replay_work.deltas += ext.indirect.deltas.len() as u64;
         self.replay_work.copies += ext.indirect.copies.len() as u64;
-        self.replay_work.records += 1;
         self.replay_work.has_grown = true;
+        self.has_new_records = true;
     }
 
     /// Requests a checkpoint if there has been no record since the last call, and a replay would read much.
@@ -231,7 +233,7 @@ impl Checkpoints {
         let is_quiet = !std::mem::take(&mut self.replay_work.has_grown) && self.is_idle();
         let bytes = self.replay_work.redirected_units * u64::from(UNIT);
         // Blocks that a checkpoint has had to postpone must not start one after another.
-        let has_new_blocks = self.replay_work.records > 0 && overlay_blocks >= QUIET_OVERLAY_BLOCKS_MAX;
+        let has_new_blocks = self.has_new_records && overlay_blocks >= QUIET_OVERLAY_BLOCKS_MAX;
         self.is_requested |= is_quiet && (bytes >= QUIET_REDIRECTED_BYTES_MAX || has_new_blocks);
     }
 
@@ -277,6 +279,7 @@ impl Checkpoints {
             return false;
         }
         self.is_requested = false;
+        self.has_new_records = false;
         self.tickets = std::mem::take(&mut self.next_tickets);
         self.stop = lifecycle.stop_request();
         (self.target, self.barrier, self.begun_at) = (journal.last_record(), reads.next_gather(), journal.end());

@@ -139,6 +139,22 @@ fn a_store_merges_a_large_burst_once_it_is_quiet() {
     assert_eq!(journal_blocks_after_a_burst(1100), 0);
 }
 
+#[test]
+fn a_burst_that_ends_during_a_checkpoint_is_merged_too() {
+    let mut b = Bench::with_journal(1 << 20, 16, 64 << 20);
+    let mut held = Effects::default();
+    b.write(0, 1, 7);
+    b.store.checkpoint(Ticket(3), &mut held).unwrap();
+    (0..1100).for_each(|block| b.write(block, 1, 7));
+    b.run(|_, fx| *fx = held);
+    assert!(b.store.usage().journal_blocks > 1024);
+    for _ in 0..2 {
+        b.store.checkpoint_if_quiet();
+        b.run(|store, fx| store.idle(fx));
+    }
+    assert_eq!(b.store.usage().journal_blocks, 0);
+}
+
 /// Returns the number of writes after which the next checkpoint has ended, if the previous one ran beside this many of them.
 fn writes_until_the_next_checkpoint(concurrent: u32) -> u32 {
     let mut b = Bench::with_segments(1 << 20, 16);
