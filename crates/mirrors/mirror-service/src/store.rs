@@ -213,10 +213,13 @@ pub(crate) fn seize_for_local_work(link: &mut Link, ino: InodeId) -> Result<()> 
 /// Ends the session that holds the lock, unless it works without the peer, as a promotion does.
 pub(crate) fn stop_transfer(link: &mut Link, ino: InodeId) -> Result<()> {
     // A promotion that is in this list has set its mark before the test.
-    let holders = other_holders(link, ino)?;
+    let mut holders = other_holders(link, ino)?;
     let test = volumes::range_operation(ino, LOCAL_WORK, LockAction::Test { kind: LockKind::Write });
-    let may_use_peer = link.run(test)?? == ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held));
-    if may_use_peer { end_sessions(link, holders) } else { Ok(()) }
+    // The promotion may still wait for a transfer, and may be interrupted before it ends that transfer.
+    if let ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Busy(mark))) = link.run(test)?? {
+        holders.retain(|session| *session != mark.owner.session);
+    }
+    end_sessions(link, holders)
 }
 
 fn other_holders(link: &mut Link, ino: InodeId) -> Result<Vec<SessionId>> {
