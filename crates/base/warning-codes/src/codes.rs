@@ -109,8 +109,7 @@ warning_codes! {
             "A host or site is down, and is too small for the data that the cluster holds now. Delete data, or add a \
              disk there when it has returned.";
         DomainsNotStrict = "domains-not-strict", Warning,
-            "The disks of one host can acknowledge a write alone, as in release 0.4. Run `config set \
-             mds.alloc.strict_domains=1`.";
+            "The disks of one host can acknowledge a write alone. Run `config set mds.alloc.strict_domains=1`.";
         LostQuorum = "lost-quorum", Warning,
             "Only if most metadata servers are gone for good: [recover the \
              metadata](disaster-recovery.md#the-quorum-is-lost).";

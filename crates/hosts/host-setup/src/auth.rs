@@ -326,6 +326,14 @@ pub fn change_password(
         observer
             .note("the dashboard's users are locked; give each a new password with `pstorage web user password NAME`");
     }
+    let hosts = cluster.hosts().list().unwrap_or_default();
+    for host in hosts.iter().filter(|host| host.record.as_ref().is_some_and(|record| record.has_password)) {
+        observer.note(&format!(
+            "the password that `init` stored in /etc/pstorage/{name}.password on `{}` is no longer valid; replace or \
+             delete that file",
+            host.name
+        ));
+    }
     link.close()
 }
 

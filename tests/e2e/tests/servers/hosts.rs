@@ -297,7 +297,8 @@ fn a_host_that_missed_a_password_change_is_not_told_to_recover() -> Result<()> {
     (2..=3).try_for_each(|host| o.run_ok(host, &format!("pstorage join {token}")).map(drop))?;
     o.retry(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
     o.run_ok(3, "pstorage service host stop")?;
-    o.run_ok(1, "echo new password | pstorage auth-node --change-password -P")?;
+    let change = "echo new password | pstorage auth-node --change-password -P";
+    o.expect_output(1, change, 0, "mycl.password on `host1` is no longer valid")?;
 
     let mds = "/var/lib/pstorage/clusters/mycl/mds";
     o.expect_output(3, &format!("pstorage metadata recover -r {mds}"), 1, "this host cannot ask them")?;
