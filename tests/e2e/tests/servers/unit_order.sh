@@ -48,6 +48,10 @@ packaged ha "$storage agent libvirtd libvirt-guests needed" guest
 cp "$SOURCE"/package/systemd/*.target units
 for target in default basic shutdown; do printf '[Unit]\nDefaultDependencies=no\n' >units/$target.target; done
 for target in virt-guest-shutdown resource-agents-deps; do echo '[Unit]' >units/$target.target; done
+# As at boot, one transaction starts all units. `systemctl start` would queue them one by one, and order only those that are queued.
+all='pstorage-csd@a pstorage-mdsd@a pstorage-csd pstorage-mdsd pstorage-agent pstorage-mounts pstorage-nbd@a pstorage-iscsi@a
+	pstorage-vhost-user@a cluster-mount volume-mount libvirtd libvirt-guests guest needed pstorage-ha'
+{ echo '[Unit]' && printf 'Wants=%s.service\n' $all; } >units/boot.target
 
 mount -t cgroup2 none cgroups
 group=$(mktemp -d "$here/cgroups/pstorage-test.XXXXXX")
@@ -64,12 +68,11 @@ has_no_jobs() { [ -z "$(ctl list-jobs --no-legend)" ]; }
 trap 'ctl start shutdown.target || :; await has_no_jobs || :; kill -KILL $manager; await find "$group" -depth -type d -delete' EXIT
 await ctl is-active -q default.target
 
-all='pstorage-csd@a pstorage-mdsd@a pstorage-csd pstorage-mdsd pstorage-agent pstorage-mounts pstorage-nbd@a pstorage-iscsi@a
-	pstorage-vhost-user@a cluster-mount volume-mount libvirtd libvirt-guests guest needed pstorage-ha'
 for failed in nothing 'csd mdsd' agent mounts libvirtd libvirt-guests; do
 	(cd failing && touch $failed)
-	ctl start $all || [ "$failed" != nothing ]
+	ctl start boot.target
 	await has_no_jobs
+	for unit in $all; do ctl is-active -q "$unit" || [ "$failed" != nothing ]; done
 	test -e up/ha
 	ctl start shutdown.target
 	await has_no_jobs
