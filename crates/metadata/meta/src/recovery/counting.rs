@@ -85,8 +85,8 @@ impl<'a> Counter<'a> {
         let need = request.need(|| sizes::estimate(cx, self.servers, chunk, &record));
         let placing = self.servers.placing(cx).needing(need);
         let mut places = placing.choose_replacements(&leaving, missing, rule, &staying, chunk.0);
-        if !places.is_empty() && (0..missing).any(|nth| job(nth) == Job::Replicate) {
-            self.found.demand.add(request.protection, request.bytes());
+        if (0..missing).any(|nth| job(nth) == Job::Replicate) {
+            self.found.demand.add(&request, !places.is_empty());
         }
         if places.len() < missing {
             // A join on a full server stays in the view for as long as a takeover of the chunk is stalled.
@@ -118,9 +118,8 @@ impl<'a> Counter<'a> {
             return;
         }
         let need = request.need(|| sizes::estimate(cx, self.servers, chunk, record));
-        if !self.servers.placing(cx).needing(need).choose_replacements(&dead, 1, rule, &others, chunk.0).is_empty() {
-            self.found.demand.add(request.protection, request.bytes());
-        }
+        let places = self.servers.placing(cx).needing(need).choose_replacements(&dead, 1, rule, &others, chunk.0);
+        self.found.demand.add(&request, !places.is_empty());
     }
 
     /// Members in a lost site count as missing only beyond the share that is left for its return.

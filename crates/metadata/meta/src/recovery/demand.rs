@@ -1,8 +1,9 @@
 //! The space that the least protected chunks still need. Other chunks must leave it to them.
 
+use super::space_budget::Request;
 use crate::context::Context;
-use crate::servers::ChunkServers;
-use std::collections::{BTreeMap, BTreeSet};
+use crate::servers::{ChunkServers, Priority};
+use std::collections::BTreeMap;
 use types::CsId;
 
 /// A count of up to this many chunks takes less than a second, so repairs can wait for it.
@@ -13,8 +14,10 @@ const QUICK_COUNT_MAX: u64 = 8192;
 pub(super) struct Demand {
     /// The bytes of the chunks for which a server has space, by the number of their failure domains.
     bytes: BTreeMap<usize, u64>,
-    /// The servers that were running and staying when the count began.
-    available: BTreeSet<CsId>,
+    /// The same for the chunks for which no server has space.
+    unplaced_bytes: BTreeMap<usize, u64>,
+    /// The servers that were running and staying when the count began, with their headroom at that time.
+    available: BTreeMap<CsId, u64>,
     /// The degraded chunks with one member at that time.
     single: u64,
 }
@@ -22,6 +25,10 @@ pub(super) struct Demand {
 fn available(cx: &Context, servers: &ChunkServers) -> impl Iterator<Item = CsId> {
     let running = servers.iter().filter(|(cs, server)| server.is_running(cx.now) && !servers.is_leaving(**cs));
     running.map(|(cs, _)| *cs)
+}
+
+fn headroom(servers: &ChunkServers, cs: CsId) -> u64 {
+    servers.get(cs).map_or(0, |server| server.headroom(Priority::BelowMinimum))
 }
 
 fn single(cx: &Context) -> u64 {
@@ -34,11 +41,18 @@ fn single(cx: &Context) -> u64 {
 
 impl Demand {
     pub fn begin(cx: &Context, servers: &ChunkServers) -> Demand {
-        Demand { bytes: BTreeMap::new(), available: available(cx, servers).collect(), single: single(cx) }
+        let available = available(cx, servers).map(|cs| (cs, headroom(servers, cs))).collect();
+        Demand { available, single: single(cx), ..Demand::default() }
     }
 
-    pub fn add(&mut self, protection: usize, bytes: u64) {
-        *self.bytes.entry(protection).or_default() += bytes;
+    pub fn add(&mut self, request: &Request, has_space: bool) {
+        let bytes = if has_space { &mut self.bytes } else { &mut self.unplaced_bytes };
+        *bytes.entry(request.protection).or_default() += request.bytes();
+    }
+
+    /// Returns the most space that one server has gained since the count began.
+    fn freed_bytes(&self, servers: &ChunkServers) -> u64 {
+        self.available.iter().map(|(cs, before)| headroom(servers, *cs).saturating_sub(*before)).max().unwrap_or(0)
     }
 
     /// Whether servers have come or gone since the count began, and a new count would end soon.
@@ -49,7 +63,7 @@ impl Demand {
             servers.ids().filter(|cs| servers.is_going_offline(cx, *cs)).map(|cs| cx.state.replicas_on(cs)).sum()
         };
         (1..=QUICK_COUNT_MAX).contains(&to_repair)
-            && !available(cx, servers).eq(self.available.iter().copied())
+            && !available(cx, servers).eq(self.available.keys().copied())
             && to_repair + on_dead() <= QUICK_COUNT_MAX
     }
 
@@ -59,6 +73,10 @@ impl Demand {
         for (protection, found) in &running.bytes {
             let known = bytes.entry(*protection).or_default();
             *known = (*known).max(*found);
+        }
+        // Only the next count can tell whether these chunks fit into the space that has been freed.
+        for (protection, unplaced) in &self.unplaced_bytes {
+            *bytes.entry(*protection).or_default() += self.freed_bytes(servers).min(*unplaced);
         }
         let uncounted = match self.is_worth_recounting(cx, servers) {
             true => u64::MAX,
