@@ -381,7 +381,7 @@ fn check_detects_corruption() {
         table::put(&mut t.kv, &inode_key(i), &x);
     };
     assert!(broken(&|t, d, _| edit(t, d, &|x| x.nlink = 5)).contains("links"));
-    assert!(broken(&|t, d, _| edit(t, d, &|x| x.size = 5)).contains("entries"));
+    assert!(broken(&|t, d, _| edit(t, d, &|x| x.size = 5)).contains("or 1 entry"));
     assert!(broken(&|t, d, e| edit(t, d, &|x| x.parent = e)).contains("records parent"));
     assert!(broken(&|t, _, e| assert!(t.kv.delete(&inode_key(e)))).contains("missing inode"));
     assert!(broken(&|t, d, _| t.ns.add_orphan(&mut t.kv, SessionId(1), d)).contains("orphan"));

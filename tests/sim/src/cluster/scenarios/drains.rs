@@ -34,7 +34,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 /// At the time of the power loss, an unflushed write is in the memory of two servers, and for a while the leader
 /// considers both healthy.
 fn old_replica_removed_last(mutant: Option<&str>) -> Result<(), String> {
-    let mut attempts = (1..=5).map(|elections| move_only_replica(elections, mutant));
+    let mut attempts = (1..=20).map(|elections| move_only_replica(elections, mutant));
     attempts
         .find(|done| *done != Ok(false))
         .ok_or("scenario precondition failed: the leader is on the new replica's host")?

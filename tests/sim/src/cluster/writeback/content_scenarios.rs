@@ -235,7 +235,7 @@ pub fn write_out_expires(mutant: Option<&str>) -> Result<(), String> {
     s.pass(LIMIT + 5 * S);
     s.world.remove_rule(rule);
     s.expect_tmp_lost(directory)?;
-    s.expect_events(&["its leases on 1 directories", "/d/tmp"])
+    s.expect_events(&["its leases on 1 directory", "/d/tmp"])
 }
 
 pub fn listing_behind_writes(mutant: Option<&str>) -> Result<(), String> {
