@@ -60,14 +60,17 @@ pub fn run(a: &Arguments) -> Result<String> {
     Ok(results.join("; "))
 }
 
-/// Builds a Debian package from the binary under test and returns its path.
+/// Builds the Debian packages from the binary under test, and returns the path of the main one. The others are beside it.
 pub fn build_package(product: &Product, calls: &Path) -> Result<PathBuf> {
     // Tests that run side by side build into the same directory, so each takes a copy.
     let _lock = tools::lock("packages")?;
-    let built = run_packaging("deb", product, calls)?.pop().context("`cargo xtask deb` printed no package path")?;
-    let copy = calls.join(built.file_name().context("the package has no file name")?);
-    std::fs::copy(&built, &copy).with_context(|| format!("failed to copy `{}`", built.display()))?;
-    Ok(copy)
+    let mut copies = Vec::new();
+    for built in run_packaging("deb", product, calls)? {
+        let copy = calls.join(built.file_name().context("the package has no file name")?);
+        std::fs::copy(&built, &copy).with_context(|| format!("failed to copy `{}`", built.display()))?;
+        copies.push(copy);
+    }
+    copies.pop().context("`cargo xtask deb` printed no package path")
 }
 
 /// Builds a whole release from the binary under test, and returns its files.
