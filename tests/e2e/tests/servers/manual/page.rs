@@ -129,7 +129,16 @@ fn words(line: &str) -> Vec<&str> {
         "(leader)" => "(follower)",
         _ => word.trim_end_matches([',', '}']),
     };
-    line.split_whitespace().map(general).collect()
+    let mut words = Vec::from_iter(line.split_whitespace().map(general));
+    // Whether a noun and its verb are in the plural depends on the number before them.
+    for index in 1..words.len() {
+        if words[index - 1] == "0" {
+            words[index] = words[index].strip_suffix('s').unwrap_or(words[index]);
+        } else if index > 1 && words[index - 2] == "0" && words[index] == "is" {
+            words[index] = "are";
+        }
+    }
+    words
 }
 
 /// `...` in the expected words stands for any number of words.
@@ -169,4 +178,7 @@ fn output_may_differ_only_in_numbers_and_omissions() {
     assert_eq!(missing_line(&expected, "NAME USED\nother\nvm1 0 B a b ok\n"), None);
     assert_eq!(missing_line(&expected, "NAME USED FREE\nvm1 0 B ok\n"), Some("NAME  USED"));
     assert_eq!(missing_line(&expected, "vm1 0 B ok\nNAME USED\n"), Some("vm1   4.0 MiB ... ok"));
+    let counts = ["2 chunks, 6 replicas".to_owned()];
+    assert_eq!(missing_line(&counts, "1 chunk, 3 replicas\n"), None);
+    assert_eq!(missing_line(&counts, "1 stripe, 3 replicas\n"), Some("2 chunks, 6 replicas"));
 }
