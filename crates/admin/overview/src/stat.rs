@@ -27,6 +27,22 @@ impl DisplayOptions {
     }
 }
 
+/// Breaks a line of the summary between words, so that it fits a terminal. The further lines are indented.
+pub fn wrap(line: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut current = String::new();
+    for word in line.split_inclusive(' ') {
+        let is_too_long = current.chars().count() + word.trim_end().chars().count() > TERMINAL_WIDTH;
+        if is_too_long && !current.trim().is_empty() {
+            lines.push(current.trim_end().to_owned());
+            current = "  ".into();
+        }
+        current += word;
+    }
+    lines.push(current);
+    lines
+}
+
 /// Returns an empty line and the lines of a table.
 pub fn table_lines(table: &Table) -> Vec<String> {
     let wide = table.lines("  ");
@@ -64,6 +80,13 @@ mod tests {
     use super::*;
     use types::MdsId;
     use wire::status::MdsReport;
+
+    #[test]
+    fn only_long_lines_are_wrapped() {
+        assert_eq!(wrap("CS nodes:  3 of 3"), ["CS nodes:  3 of 3"]);
+        let word = "x".repeat(TERMINAL_WIDTH - 2);
+        assert_eq!(wrap(&format!("a {word} b c")), [format!("a {word}"), "  b c".into()]);
+    }
 
     #[test]
     fn xml_has_an_element_for_each_row() {

@@ -4,7 +4,7 @@ use crate::defaults;
 use anyhow::{Result, anyhow, bail};
 use input::duration::{self, MILLISECOND};
 use overview::pods::Platform;
-use overview::stat::{DisplayOptions, table_lines, xml};
+use overview::stat::{DisplayOptions, table_lines, wrap, xml};
 use overview::view::{self, CLIENTS, CS, LowSpaceThreshold, MDS};
 use session::cluster::ClusterSpec;
 use session::monitor::Monitor;
@@ -123,6 +123,10 @@ pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
     if a.xml {
         xml(name, &lines, &tables).lines().for_each(|line| println!("{line}"));
         return Ok(());
+    }
+    // Without a quorum, the lines contain commands, which must stay whole.
+    if r.current && std::io::stdout().is_terminal() {
+        lines = lines.iter().flat_map(|line| wrap(line)).collect();
     }
     lines.extend(tables.iter().flat_map(table_lines));
     lines.iter().for_each(|line| println!("{line}"));
