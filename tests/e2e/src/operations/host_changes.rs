@@ -43,7 +43,7 @@ fn interrupt(o: &mut Operator, host: usize, command: &str, count: &mut u32) -> R
 /// Waits until the hosts that have metadata servers are in these racks, and all of those vote.
 fn expect_racks(o: &mut Operator, expected: &str) -> Result<()> {
     let servers = r#"pstorage host list | awk '/leader|follower|non-voter|leaving|down/ {
-        printf "%s", /leader|follower/ ? substr($(NF-1), 5) : "?" }'"#;
+        printf "%s", /leader|follower/ && match($0, / 0\.0\.[a-z]/) ? substr($0, RSTART + 5, 1) : "?" }'"#;
     o.retry(1, &format!("racks=$({servers}); pstorage host list; echo $racks | grep -Ex '{expected}'; pstorage status"))
         .map(drop)
 }
