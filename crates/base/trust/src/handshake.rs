@@ -6,9 +6,10 @@ use crate::authority::Authority;
 use crate::identity::{Identity, server_name};
 use crate::key::{Key, KeyError};
 use rustls::client::{ClientConfig, ClientConnection, Resumption, WebPkiServerVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::{ServerConfig, ServerConnection, WebPkiClientVerifier};
-use rustls::{AlertDescription, CertificateError, Connection, RootCertStore};
+use rustls::{AlertDescription, CertificateError, Connection, NamedGroup, RootCertStore};
 use std::sync::Arc;
 
 /// The first byte of a handshake (RFC 8446, section 5.1: content type `handshake`).
@@ -43,12 +44,7 @@ impl TlsConfig {
             shown.push(CertificateDer::from(vouched));
         }
         let roots = Arc::new(roots);
-        #[expect(
-            deprecated,
-            reason = "this provider has no post-quantum key exchange; see docs/internals/decisions/0020-trust.md \
-                 for why it is used"
-        )]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.private().to_vec()));
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let verifier = verifier.map_err(|_| KeyError::Corrupt("authority"))?;
@@ -80,6 +76,19 @@ impl TlsConfig {
     pub fn accept(&self) -> Result<Handshake, Refusal> {
         Ok(Handshake::new(ServerConnection::new(self.server.clone()).map_err(refusal)?.into()))
     }
+}
+
+/// Returns the algorithms for handshakes. X25519 comes first, because the provider's own choice, P-384, takes many times
+/// longer and adds no security to Ed25519 certificates.
+fn crypto_provider() -> CryptoProvider {
+    #[expect(
+        deprecated,
+        reason = "this provider has no post-quantum key exchange; see docs/internals/decisions/0020-trust.md \
+             for why it is used"
+    )]
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    provider
 }
 
 /// The progress of a handshake.
@@ -215,4 +224,16 @@ fn refusal(e: rustls::Error) -> Refusal {
         E::InvalidMessage(_) => "the peer sent data that is not TLS".into(),
         e => format!("TLS handshake failed: {e}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x25519_is_preferred_and_the_choice_of_earlier_releases_is_accepted() {
+        let groups = Vec::from_iter(crypto_provider().kx_groups.iter().map(|group| group.name()));
+        assert_eq!(groups[0], NamedGroup::X25519);
+        assert!(groups.contains(&NamedGroup::secp384r1));
+    }
 }
