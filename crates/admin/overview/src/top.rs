@@ -209,7 +209,9 @@ impl Screen {
         }
     }
     fn draw(&mut self, f: &mut Frame<'_>) {
-        let head = self.head();
+        let width = usize::from(f.area().width);
+        let fit = |line: String| if line.chars().count() > width { crate::stat::wrap(&line) } else { vec![line] };
+        let head = Vec::from_iter(self.head().into_iter().flat_map(fit));
         let body = self.body();
         let parts =
             [Constraint::Length(head.len() as u16), Constraint::Length(1), Constraint::Min(1), Constraint::Length(1)];
@@ -308,6 +310,17 @@ mod tests {
     }
     fn press(s: &mut Screen, keys: &str) -> bool {
         keys.chars().all(|c| s.handle_key(KeyEvent::from(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) })))
+    }
+
+    #[test]
+    fn long_lines_of_the_summary_are_wrapped() {
+        let mut s = screen();
+        s.name = "n".repeat(68);
+        let summary = s.head().join(" ");
+        let screen = shown(&mut s).join(" ");
+        assert!(s.head()[0].len() > 80, "{summary}");
+        let words = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
+        assert!(words(&screen).starts_with(&words(&summary)), "{screen}");
     }
 
     #[test]
