@@ -91,7 +91,6 @@ impl Balance {
         Balance { shares, deficit_sums, large_deficit_sums, urgent_surplus: urgent }
     }
     /// Returns the balanced share in bytes of the server in slot `i`.
-    #[cfg(test)]
     pub(crate) fn share(&self, i: usize) -> u64 {
         self.shares[i]
     }

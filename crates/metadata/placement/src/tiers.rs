@@ -190,6 +190,11 @@ impl Tiers {
         let (from, to) = table.rebalance(level, within_rooms.unwrap_or(rule.domain), replicas, open, seed)?;
         (within_rooms.is_none() || self.is_at_least_as_good(rule, &without(members, from), to, from)).then_some(to)
     }
+    /// Returns the bytes that the server would store if the tier of `rule` were balanced.
+    pub fn share(&mut self, rule: Rule, cs: CsId) -> Option<u64> {
+        let (table, level) = self.balance(rule);
+        Some(level.share(table.position(cs)?))
+    }
     /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
     /// balanced.
     pub fn total_deficit(&mut self, rule: Rule) -> u64 {

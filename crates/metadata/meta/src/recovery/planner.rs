@@ -137,6 +137,22 @@ enum Step {
     Skipped,
 }
 
+/// The destination of a replica that should move.
+#[derive(Clone, Copy)]
+enum BetterPlace {
+    /// It is in a better failure domain or tier, or on the host that uses the volume.
+    Preferred(CsId),
+    /// It is below its share.
+    Emptier(CsId),
+}
+
+impl BetterPlace {
+    fn server(self) -> CsId {
+        let (BetterPlace::Preferred(cs) | BetterPlace::Emptier(cs)) = self;
+        cs
+    }
+}
+
 /// What a plan is based on.
 pub(super) struct Planner<'a> {
     pub cx: &'a Context,
@@ -317,10 +333,16 @@ impl Planner<'_> {
         let chunks: Vec<ChunkId> = self.cx.state.chunks_after(scan.cursor.position_or_start()).take(batch).collect();
         let mut passed_over = 0;
         for &chunk in &chunks {
-            if self.has_better_place(chunk) {
+            if let Some((better, request)) = self.find_better_place(chunk) {
                 scan.found = true;
-                let place = |placing: Placing, record: &ChunkRecord, _: &_| self.place_better(placing, chunk, record);
-                match self.plan_new_replica(chunk, Reason::Move, draft, place) {
+                let place = |placing: Placing, record: &ChunkRecord, _: &_| {
+                    self.place_better(placing, chunk, record).map(BetterPlace::server)
+                };
+                let step = match better {
+                    BetterPlace::Emptier(to) if draft.space.may_exceed_share(chunk, to, &request) => Step::Skipped,
+                    _ => self.plan_new_replica(chunk, Reason::Move, draft, place),
+                };
+                match step {
                     // Reserve the space so that the following placements account for it.
                     Step::Joining => {
                         draft.plan.joins.last().into_iter().for_each(|join| placing.record_move(chunk, join.2))
@@ -338,11 +360,12 @@ impl Planner<'_> {
         }
     }
 
-    fn has_better_place(&self, chunk: ChunkId) -> bool {
-        let Some(record) = self.cx.state.chunk(chunk) else { return false };
+    fn find_better_place(&self, chunk: ChunkId) -> Option<(BetterPlace, Request)> {
+        let record = self.cx.state.chunk(chunk)?;
         // Most chunks have none on any server, and that is cheaper to find out.
-        self.place_better(self.servers.placing(self.cx), chunk, &record).is_some()
-            && self.place_better(self.placing_for(&self.request(chunk, &record)), chunk, &record).is_some()
+        self.place_better(self.servers.placing(self.cx), chunk, &record)?;
+        let request = self.request(chunk, &record);
+        Some((self.place_better(self.placing_for(&request), chunk, &record)?, request))
     }
 
     pub(super) fn request(&self, chunk: ChunkId, record: &ChunkRecord) -> Request {
@@ -482,22 +505,22 @@ impl Planner<'_> {
     }
 
     /// Returns a better server for one of the chunk's replicas, if a move is worthwhile.
-    fn place_better(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<CsId> {
+    fn place_better(&self, placing: Placing, chunk: ChunkId, record: &ChunkRecord) -> Option<BetterPlace> {
         let members = self.servers.stable_servers(self.cx, record).filter(|_| !record.is_degraded())?;
         let rule = self.cx.rule_of(chunk);
         if let Some((_, to)) = placing.relocate(rule, &members, self.log.seed(chunk)) {
             coverage_point!("recovery.apart");
-            return (!self.cx.is_paused(Job::Relocate)).then_some(to);
+            return (!self.cx.is_paused(Job::Relocate)).then_some(BetterPlace::Preferred(to));
         }
         if let Some((_, to)) =
             placing.localize(rule, &members, self.cx.settled_home_of(record.ino), self.log.seed(chunk))
         {
-            return (!self.cx.is_paused(Job::Relocate)).then_some(to);
+            return (!self.cx.is_paused(Job::Relocate)).then_some(BetterPlace::Preferred(to));
         }
         let to = placing.rebalance(chunk, rule, &members, self.cx.home_of(record.ino), self.log.seed(chunk));
         let to = to.filter(|_| self.may_balance())?;
         coverage_point!("recovery.rebalance");
-        Some(to)
+        Some(BetterPlace::Emptier(to))
     }
 
     /// Balancing runs last, because moves by other jobs change the usage and prefer emptier servers anyway. So does a site

@@ -163,6 +163,15 @@ impl SpaceBudget<'_> {
         }
     }
 
+    /// Whether a move for the sake of balance has to wait for the running joins, because together they may exceed the
+    /// destination's share. Placement counts each at about the average size, which is far too little for a large chunk among
+    /// small ones.
+    pub fn may_exceed_share(&self, chunk: ChunkId, to: CsId, request: &Request) -> bool {
+        let incoming = self.incoming.on(to);
+        let deficit = || self.servers.placing(self.cx).reported_deficit(self.cx.rule_of(chunk), to);
+        incoming > 0 && incoming + request.bytes() > deficit()
+    }
+
     pub fn charge(&mut self, chunk: ChunkId, to: CsId, request: &Request) {
         let growth = self.sizes.resync_growth(chunk, to).filter(|_| self.cx.state.has_resync_base(to, chunk));
         self.incoming.record(self.cx.now, to, chunk, || growth.unwrap_or(request.bytes()));

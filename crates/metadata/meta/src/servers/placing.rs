@@ -231,6 +231,11 @@ impl Placing<'_> {
         let replicas = Replicas { members, kept: None, bytes: &|_| bytes };
         self.with(|cached| cached.table.rebalance(rule, replicas, |cs| self.is_eligible(cs), seed))
     }
+    /// Returns how far the usage that the server has reported is below its balanced share.
+    pub fn reported_deficit(&self, rule: Rule, cs: CsId) -> u64 {
+        let share = self.with(|cached| cached.table.share(rule, cs)).unwrap_or(0);
+        self.servers.get(&cs).map_or(0, |server| share.saturating_sub(server.space.allocated))
+    }
     /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
     pub fn total_deficit(&self, rule: Rule) -> u64 {
         self.with(|cached| cached.table.total_deficit(rule))
