@@ -1,6 +1,6 @@
 //! `cargo xtask ci`: static checks and the test suite.
 
-use crate::dev_build::{self, built_binary};
+use crate::dev_build::built_binary;
 use crate::step::{Report, Step};
 use crate::{book, docs, suite, tidy};
 use std::path::Path;
@@ -10,8 +10,7 @@ pub fn run(root: &Path) -> Result<Report, String> {
     let mut report = Report::default();
     run_tidy(root, &mut report);
     report.run(root, &Step::cargo("format", "fmt --all --check"));
-    report.run(root, &clippy());
-    report.extend(suite::run(root, &suite::Options::default())?);
+    report.extend(suite::run(root, &suite::Options::for_ci())?);
     let program = built_binary("pstorage");
     report.check("book", || Vec::from_iter(book::build(root, Path::new(&program), &root.join("target/book")).err()));
     Ok(report)
@@ -21,10 +20,4 @@ pub fn run(root: &Path) -> Result<Report, String> {
 pub fn run_tidy(root: &Path, report: &mut Report) {
     report.check("tidy", || tidy::run(root));
     report.check("docs", || docs::run(root));
-}
-
-/// Lints all code, including tests. It compiles none, so the build of the tests stays as it is.
-fn clippy() -> Step {
-    let args = format!("clippy --keep-going {} -- --deny warnings", dev_build::EVERYTHING);
-    Step::cargo("clippy", &args).env("CARGO_INCREMENTAL", "0")
 }

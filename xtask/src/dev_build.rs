@@ -1,7 +1,9 @@
 //! The build that all tests share: the dev profile, with the features of the whole workspace.
 
 pub mod features;
+pub mod optimization;
 
+use crate::dist::files::run_tool;
 use crate::step::{self, Report, Step};
 use crate::workspace::TargetKind;
 use serde_json::Value;
@@ -11,12 +13,17 @@ use std::path::{Path, PathBuf};
 /// Unlike `--all-targets`, this selects no test program for a library that has `test = false`.
 pub const EVERYTHING: &str = "--workspace --all-features --lib --bins --tests --examples --bench *";
 const COMPILER_WRAPPER: &str = "xtask/compile";
+/// Makes the compiler's allocator keep its memory, in huge pages. Page faults are expensive in virtual machines.
+const COMPILER_MALLOC: &str = "thp:always,metadata_thp:always,dirty_decay_ms:-1,muzzy_decay_ms:-1";
 
 /// Returns a step that runs cargo with these arguments on the shared build.
 pub fn cargo(root: &Path, name: &str, args: &str) -> Step {
     let wrapper = root.join(COMPILER_WRAPPER).display().to_string();
-    // The wrapper decides which crates are compiled incrementally.
-    Step::cargo(name, args).env("RUSTC_WORKSPACE_WRAPPER", &wrapper).env("CARGO_INCREMENTAL", "0")
+    // The wrapper runs clippy, and decides which crates are compiled incrementally.
+    Step::cargo(name, args)
+        .env("RUSTC_WORKSPACE_WRAPPER", &wrapper)
+        .env("CARGO_INCREMENTAL", "0")
+        .env("MALLOC_CONF", COMPILER_MALLOC)
 }
 
 #[derive(Default)]
@@ -24,6 +31,8 @@ pub struct DevBuild {
     pub tests: Vec<TestProgram>,
     /// The names of the targets that were not up to date.
     pub compiled: Vec<String>,
+    /// The warnings of the compiler and of clippy, also for the targets that were up to date.
+    pub warnings: BTreeSet<String>,
 }
 
 pub struct TestProgram {
@@ -52,18 +61,32 @@ impl DevBuild {
 
     pub fn build(root: &Path, steps: Vec<Step>) -> Result<DevBuild, String> {
         let mut lines = Vec::new();
-        for step in steps {
-            let step = Step { is_echoed: false, ..step.args(["--message-format=json-render-diagnostics"]) };
-            step::execute(root, &step, &mut lines)?;
-        }
+        let result = steps.into_iter().try_for_each(|step| {
+            step::execute(root, &Step { is_echoed: false, ..step.args(["--message-format=json"]) }, &mut lines)
+        });
         let mut build = DevBuild::default();
+        // A library and its unit tests report the same problems.
+        let mut errors = BTreeSet::new();
         for message in lines.iter().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
             build.tests.extend(TestProgram::of(&message));
             if message["fresh"] == false {
                 build.compiled.extend(message["target"]["name"].as_str().map(String::from));
             }
+            if let Some(text) = message["message"]["rendered"].as_str() {
+                let is_warning = message["message"]["level"] == "warning";
+                if is_warning { &mut build.warnings } else { &mut errors }.insert(text.into());
+            }
         }
-        Ok(build)
+        build.warnings.iter().chain(&errors).for_each(|text| eprint!("{text}"));
+        result.map(|()| build)
+    }
+
+    /// Returns one message for each reason why the build does not count as a clean run of clippy.
+    pub fn lint_problems(&self) -> Vec<String> {
+        let has_clippy = run_tool(step::command("clippy-driver").arg("--version")).is_ok();
+        let missing =
+            (!has_clippy).then(|| "clippy is missing; run `rustup component add clippy` and `cargo clean`".into());
+        self.warnings.iter().cloned().chain(missing).collect()
     }
 }
 

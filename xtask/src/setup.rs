@@ -57,7 +57,7 @@ const TESTS: &[Requirement] = &[
     ("restic", "restic", "checking backups independently"),
     ("qemu-system-x86_64", "qemu-system-x86", "migration tests"),
     ("/usr/share/doc/qemu-block-extra/copyright", "qemu-block-extra", "QEMU's iSCSI initiator"),
-    ("chromium", "chromium", "dashboard tests"),
+    ("chromium-headless-shell", "chromium-headless-shell", "dashboard tests"),
 ];
 const END_TO_END: &[Requirement] = &[
     ("/usr/share/postgresql-common/supported-versions", "postgresql", "database tests"),

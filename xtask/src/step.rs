@@ -12,6 +12,9 @@ use std::time::{Duration, Instant};
 /// Guards against hangs only. It is far above any step's usual time, so that a busy machine does not fail a good change.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
 
+/// The highest nice value.
+pub const LOWEST_PRIORITY: &str = "19";
+
 /// Prefixes of the variables in which cargo describes the xtask package. Some build scripts rerun when these change,
 /// so inheriting them would make builds started by xtask and builds started by hand invalidate each other.
 const PACKAGE_VARIABLES: [&str; 5] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
@@ -98,7 +101,8 @@ impl Step {
     }
     /// Makes the command use only CPU time that other processes leave idle.
     pub fn at_lowest_priority(self) -> Step {
-        let args = [vec!["-n".into(), "19".into(), self.program], self.args].concat();
+        let prefix = ["-n", LOWEST_PRIORITY, "chrt", "--idle", "0", &self.program].map(String::from);
+        let args = [&prefix[..], &self.args].concat();
         Step { program: "nice".into(), args, ..self }
     }
     pub fn env(mut self, name: &str, value: &str) -> Step {

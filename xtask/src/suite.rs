@@ -39,6 +39,15 @@ pub struct Options {
     /// Run one test at a time, and print its output as it arrives
     #[arg(long, requires = "package")]
     nocapture: bool,
+    /// Fail if the compiler or clippy has a warning
+    #[arg(long)]
+    deny_warnings: bool,
+}
+
+impl Options {
+    pub fn for_ci() -> Options {
+        Options { deny_warnings: true, ..Options::default() }
+    }
 }
 
 /// Runs every selected test, even after a failure, so that one run reports all problems.
@@ -57,6 +66,9 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
         report.check("setup", || installation.join().unwrap_or_else(|_| vec!["the installation has panicked".into()]));
     }
     let Some(build) = build else { return Ok(report) };
+    if options.deny_warnings {
+        report.check("clippy", || build.lint_problems());
+    }
     selection.check_lists(root, &build, &mut report);
 
     let jobs = jobs::list(root, &selection, &build)?;

@@ -3,6 +3,9 @@
 use crate::procfs;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::{PidfdFlags, pidfd_open};
 use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -12,7 +15,9 @@ use std::time::{Duration, Instant};
 
 /// The shortest interval between checks while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Checks that cost little are repeated at least this often, however long the wait has been.
+const MAX_BACKOFF: Duration = Duration::from_millis(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A child process in its own process group. Dropping it kills the group.
@@ -72,18 +77,10 @@ impl Process {
     }
     /// Waits for the process to exit. After `timeout`, fails with `TimedOut` and the end of the log.
     pub fn wait(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            if let Some(status) = self.try_wait()? {
-                return Ok(status);
-            }
-            if Instant::now() > deadline {
-                return Err(
-                    self.timeout_error(&format!("timed out after {timeout:?} waiting for {} to exit", self.name))
-                );
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        self.status = wait_for_exit(&mut self.child, timeout)?;
+        self.status.ok_or_else(|| {
+            self.timeout_error(&format!("timed out after {timeout:?} waiting for {} to exit", self.name))
+        })
     }
     /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
@@ -92,7 +89,7 @@ impl Process {
     }
     /// Waits until the log contains `text` more than `before` times.
     pub fn wait_for(&mut self, text: &str, before: usize, timeout: Duration) -> io::Result<()> {
-        let deadline = Instant::now() + timeout;
+        let start = Instant::now();
         loop {
             if self.output()?.matches(text).count() > before {
                 return Ok(());
@@ -100,13 +97,13 @@ impl Process {
             if let Some(status) = self.try_wait()? {
                 return Err(self.timeout_error(&format!("{} exited ({status}) before printing `{text}`", self.name)));
             }
-            if Instant::now() > deadline {
+            if start.elapsed() > timeout {
                 return Err(self.timeout_error(&format!(
                     "timed out after {timeout:?} waiting for {} to print `{text}`",
                     self.name
                 )));
             }
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(backoff(start));
         }
     }
     fn timeout_error(&self, what: &str) -> io::Error {
@@ -156,12 +153,40 @@ pub fn wait_until(what: &str, timeout: Duration, mut done: impl FnMut() -> bool)
                 format!("timed out after {timeout:?} waiting for {what}"),
             ));
         }
-        pause_after_check(check_start);
+        std::thread::sleep(pause_for_check(check_start).max(backoff(start)));
     }
 }
 
 /// Sleeps for a multiple of the time that a check has taken. Many checks run a command, and would otherwise keep a CPU from the
 /// servers that they wait for.
 pub fn pause_after_check(check_start: Instant) {
-    std::thread::sleep((check_start.elapsed() * 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
+    std::thread::sleep(pause_for_check(check_start));
+}
+
+fn pause_for_check(check_start: Instant) -> Duration {
+    (check_start.elapsed() * 4).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)
+}
+
+/// Returns a pause that grows with the wait. Each wake-up takes the CPU's caches from the servers.
+fn backoff(wait_start: Instant) -> Duration {
+    (wait_start.elapsed() / 20).clamp(POLL_INTERVAL, MAX_BACKOFF)
+}
+
+/// Waits for a child without polling. Returns `None` if it is still running after `timeout`.
+pub fn wait_for_exit(child: &mut Child, timeout: Duration) -> io::Result<Option<ExitStatus>> {
+    // The id of a child that has been reaped may have been reused.
+    if let Some(status) = child.try_wait()? {
+        return Ok(Some(status));
+    }
+    let exit = pidfd_open(rustix::process::Pid::from_child(child), PidfdFlags::empty())?;
+    let start = Instant::now();
+    loop {
+        let remaining = Timespec::try_from(timeout.saturating_sub(start.elapsed())).map_err(io::Error::other)?;
+        match poll(&mut [PollFd::new(&exit, PollFlags::IN)], Some(&remaining)) {
+            Ok(0) => return child.try_wait(),
+            Ok(_) => return child.wait().map(Some),
+            Err(Errno::INTR) => {}
+            Err(e) => return Err(e.into()),
+        }
+    }
 }

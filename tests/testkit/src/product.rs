@@ -64,7 +64,9 @@ impl Product {
     /// Copies the binary `built` into the directory `into`.
     pub fn install_from(built: &Path, into: &Path) -> Result<Product> {
         let exe = into.join("pstorage");
-        std::fs::copy(built, &exe).with_context(|| {
+        // A hard link is as good as a copy, because a build replaces the file. A copy over a link would change the original.
+        let _ = std::fs::remove_file(&exe);
+        std::fs::hard_link(built, &exe).or_else(|_| std::fs::copy(built, &exe).map(drop)).with_context(|| {
             format!("failed to copy `{}`; build it with `cargo build --release -p pstorage`", built.display())
         })?;
         Ok(Product { exe, output_dir: into.into() })
@@ -99,17 +101,11 @@ pub fn run(mut command: Command, name: &str, output_dir: &Path, timeout: Duratio
     command.stdin(Stdio::null()).stdout(file(0)?).stderr(file(1)?);
     let mut child =
         command.spawn().with_context(|| format!("failed to start `{}`", command.get_program().display()))?;
-    let status = loop {
-        if let Some(s) = child.try_wait()? {
-            break Some(s);
-        }
-        if started.elapsed() > timeout {
-            child.kill()?;
-            child.wait()?;
-            break None;
-        }
-        std::thread::sleep(Duration::from_millis(2));
-    };
+    let status = crate::process::wait_for_exit(&mut child, timeout)?;
+    if status.is_none() {
+        child.kill()?;
+        child.wait()?;
+    }
     let read = |i: usize| std::fs::read(&paths[i]).map(|b| String::from_utf8_lossy(&b).into_owned());
     let (stdout, stderr) = (read(0)?, read(1)?);
     for p in &paths {

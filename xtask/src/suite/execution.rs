@@ -2,7 +2,7 @@
 
 use super::cpu_load::CpuTimes;
 use super::interruption;
-use super::jobs::Job;
+use super::jobs::{Class, Job};
 use super::scheduler::Scheduler;
 use crate::dist::files::recreate_dir;
 use crate::step::{self, Step};
@@ -13,7 +13,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use wait4::Wait4;
 
-const LOAD_INTERVAL: Duration = Duration::from_millis(250);
+const LOAD_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Outcome {
     pub name: String,
@@ -37,7 +37,8 @@ pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool, is_interrupted: &Atomic
     let mut scheduler = Scheduler::new(cpus, jobs.into_iter().enumerate().collect(), |(_, job)| job.class);
     let mut started = 0;
     let mut outcomes = Vec::new();
-    let mut cpu_times = CpuTimes::read();
+    let mut background_time = Duration::ZERO;
+    let mut cpu_times = CpuTimes::read(background_time);
     let mut measured_at = Instant::now();
     let (sender, finished) = mpsc::channel();
     std::thread::scope(|scope| {
@@ -52,6 +53,9 @@ pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool, is_interrupted: &Atomic
             }
             if let Ok((class, outcome)) = finished.recv_timeout(LOAD_INTERVAL.saturating_sub(measured_at.elapsed())) {
                 scheduler.on_finished(class);
+                if class == Class::Background {
+                    background_time += outcome.cpu_time;
+                }
                 println!("[{:4}/{total}] {outcome}", outcomes.len() + 1);
                 if outcome.error.is_some() {
                     println!("{}", outcome.output.trim());
@@ -59,7 +63,7 @@ pub fn run(root: &Path, jobs: Vec<Job>, is_serial: bool, is_interrupted: &Atomic
                 outcomes.push(outcome);
             }
             if measured_at.elapsed() >= LOAD_INTERVAL {
-                let earlier = std::mem::replace(&mut cpu_times, CpuTimes::read());
+                let earlier = std::mem::replace(&mut cpu_times, CpuTimes::read(background_time));
                 scheduler.on_load(cpu_times.load_since(earlier));
                 measured_at = Instant::now();
             }

@@ -6,8 +6,9 @@
 use super::jobs::Class;
 use std::collections::VecDeque;
 
-/// Another test starts while the tests use less than this share of the CPUs.
-const MAX_LOAD: f64 = 0.9;
+/// Another test starts while the tests use less than this share of the CPUs. Background jobs use the rest. A higher load makes each
+/// test take longer, and its idle servers then use more CPU time.
+const MAX_LOAD: f64 = 0.7;
 /// Bounds the memory, and the load if all waiting tests wake up at once.
 const MAX_JOBS_PER_CPU: usize = 5;
 
@@ -66,7 +67,7 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// Takes the share of the CPUs, from 0 to 1, that processes of normal priority have recently used.
+    /// Takes the share of the CPUs, from 0 to 1, that the jobs in the foreground have recently used.
     pub fn on_load(&mut self, load: f64) {
         self.has_spare_cpu = load < MAX_LOAD;
     }

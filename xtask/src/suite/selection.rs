@@ -1,7 +1,7 @@
 //! Decides which crates a run covers, and what it has to build for them.
 
 use super::{Options, changes, jobs};
-use crate::dev_build::{self, DevBuild, features};
+use crate::dev_build::{self, DevBuild, features, optimization};
 use crate::soak;
 use crate::step::{Report, Step};
 use crate::workspace::{Package, Target, TargetKind, Workspace};
@@ -119,6 +119,7 @@ impl<'a> Selection<'a> {
             report.check("quick-list", || jobs::check_slow_tests(build).unwrap_or_else(|error| vec![error]));
             report.check("shared-build", || self.check_shared_build(root).unwrap_or_else(|error| vec![error]));
             report.check("features", || features::check(root, self.workspace).unwrap_or_else(|error| vec![error]));
+            report.check("optimization", || optimization::check(root).unwrap_or_else(|error| vec![error]));
         }
     }
 

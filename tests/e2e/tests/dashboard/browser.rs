@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use testkit::process::wait_until;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CLICK_ATTEMPTS: usize = 10;
 
 /// Chromium resolves no name, and makes no request of its own.
@@ -65,7 +65,7 @@ impl Browser {
         fs::create_dir_all(dir)?;
         // The protocol uses the descriptors 3 and 4.
 
-        command.args(["-c", r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#, "sh"]).args(FLAGS);
+        command.args(["-c", r#"exec chromium-headless-shell "$@" 3<&0 4>&1 </dev/null >&2"#, "sh"]).args(FLAGS);
         command.arg(format!("--user-data-dir={}", dir.join("profile").display())).env("HOME", dir);
         let mut process = command
             .stdin(Stdio::piped())

@@ -24,5 +24,6 @@ use std::process::Command;
 use testkit::prerequisite::{has, has_root};
 
 fn can_run() -> bool {
-    has_root() && has("chromium", Command::new("chromium").arg("--version").output().is_ok())
+    has_root()
+        && has("chromium-headless-shell", Command::new("chromium-headless-shell").arg("--version").output().is_ok())
 }
