@@ -46,9 +46,6 @@ const COMPUTING_PACKAGES: [&str; 4] = ["sim", "meta-state", "ha-check", "fuzz"];
 const SIM_MALLOC: &str =
     "glibc.malloc.mmap_threshold=33554432:glibc.malloc.trim_threshold=4000000000:glibc.malloc.hugetlb=1";
 
-/// The base-2 logarithm of scrypt's cost for new backup repositories. Each command of a test would otherwise take up to a second.
-const KEY_COST: &str = "8";
-
 /// Jobs of an earlier class start first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Class {
@@ -119,10 +116,10 @@ fn test_job(program: &TestProgram, test: &str, isolation: Isolation) -> Job {
     if COMPUTING_PACKAGES.contains(&program.package()) {
         return background(step.env("GLIBC_TUNABLES", SIM_MALLOC));
     }
-    let step = step.env("PSTORAGE_TEST_KEY_COST", KEY_COST);
-    let class =
-        if needs_cluster(program.package()) && program.name.is_some() { Class::Cluster } else { Class::Ordinary };
-    Job { step, class }
+    if needs_cluster(program.package()) && program.name.is_some() {
+        return Job { step: step.env("PSTORAGE_TEST_QUICK_SETUP", "1"), class: Class::Cluster };
+    }
+    Job { step, class: Class::Ordinary }
 }
 
 fn background(step: Step) -> Job {

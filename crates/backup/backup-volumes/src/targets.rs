@@ -478,18 +478,14 @@ fn not_found(name: &str) -> anyhow::Error {
 }
 
 fn options() -> Options {
+    const QUICK_KEY_COST: u8 = 8;
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let of_user = || variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
     let base = input::config::config_dir_override()
         .unwrap_or_else(|| of_user().unwrap_or("/var/cache".into()).join("pstorage"));
     let defaults = Options::new(&session::host_name());
-    let key_cost = key_cost_of_tests().unwrap_or(defaults.key_cost);
+    let key_cost = if host::quick_setup::is_enabled() { QUICK_KEY_COST } else { defaults.key_cost };
     Options { cache_dir: Some(base.join("backup-cache")), lock_wait: LOCK_WAIT, key_cost, ..defaults }
-}
-
-/// Tests open repositories thousands of times, and so ask for cheap keys. A release build never makes them.
-fn key_cost_of_tests() -> Option<u8> {
-    std::env::var("PSTORAGE_TEST_KEY_COST").ok().filter(|_| cfg!(debug_assertions))?.parse().ok()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId}
 use crate::errno::{custom_error, os_error};
 use crate::iovec;
 use crate::lock::LOCK_NAME;
+use crate::quick_setup;
 use bytes::Bytes;
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, RenameFlags};
 use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev, pwritev2};
@@ -23,6 +24,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 const TEMP_SUFFIX: &str = ".creating";
 /// The size of each write when copying data or writing zeros.
 const WRITE_SIZE: usize = 1 << 20;
+/// With [`quick_setup`], zeros are written only to this much of a file that has been allocated.
+const QUICK_FILL_SIZE: u64 = 2 << 20;
 /// Values of `f_type`, see statfs(2).
 const EXT4: u32 = 0xef53;
 const XFS: u32 = 0x5846_5342;
@@ -444,9 +447,11 @@ impl RealDirectory {
     ) -> Result<(), DiskError> {
         let error = |e| os_error("create", path, e);
         if size > 0 {
+            let mut size = size;
             record_step("fallocate");
             match retry(|| fs::fallocate(plain, FallocateFlags::empty(), 0, size)) {
                 Ok(()) if zeros == ZeroFill::Allocated => return retry(|| fs::fsync(plain)).map_err(error),
+                Ok(()) if quick_setup::is_enabled() => size = size.min(QUICK_FILL_SIZE),
                 Ok(()) => {}
                 // Writing the zeros below also allocates the blocks, though less contiguously.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => fs::ftruncate(plain, size).map_err(error)?,

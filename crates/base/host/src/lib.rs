@@ -29,6 +29,7 @@ pub mod open_files;
 pub mod overlay;
 mod pages;
 mod pool;
+pub mod quick_setup;
 pub mod random;
 mod read_rate;
 pub mod real;

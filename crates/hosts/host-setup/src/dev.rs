@@ -5,7 +5,7 @@ mod readiness;
 mod supervisor;
 
 use crate::cs::{self, NewCs};
-use crate::mds::{NewMds, new_mds};
+use crate::mds::{NewMds, SMALL_LOG_SEGMENT, new_mds};
 use anyhow::{Context, Result, bail};
 use daemon::repo::{self, CsRepo, MdsRepo};
 use directory::{check_empty, default_dir, host_address, open_dir, register};
@@ -68,7 +68,6 @@ const SEGMENT: u64 = 32 << 20;
 const RING: u64 = 8 << 20;
 /// Small, because all servers share one host.
 const CACHE: u64 = 16 << 20;
-const LOG_SEGMENT: u64 = 8 << 20;
 const HOSTS: u32 = 3;
 
 /// Creates or reopens the cluster, and runs it until SIGINT or SIGTERM. The result of `on_ready` is dropped once the
@@ -103,7 +102,7 @@ pub fn run<T>(a: &DevOptions, on_event: &dyn Fn(Event<'_>), on_ready: impl FnOnc
                 peers: &mds,
                 initial_voters: &[],
                 layout: a.layout,
-                segment_bytes: LOG_SEGMENT,
+                segment_bytes: SMALL_LOG_SEGMENT,
                 secured: false,
                 announce: true,
                 extra_addresses: &[],

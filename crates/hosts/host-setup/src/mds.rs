@@ -16,7 +16,14 @@ use types::{ClusterId, Layout, MdsId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 /// Size of a Raft log segment, in bytes.
-pub const LOG_SEGMENT: u64 = 64 << 20;
+const LOG_SEGMENT: u64 = 64 << 20;
+/// The size in a `dev` cluster.
+pub(crate) const SMALL_LOG_SEGMENT: u64 = 8 << 20;
+
+/// Returns the size of the Raft log segments of a new server, in bytes.
+pub fn log_segment_bytes() -> u64 {
+    if host::quick_setup::is_enabled() { SMALL_LOG_SEGMENT } else { LOG_SEGMENT }
+}
 
 /// The id of a cluster's first metadata server.
 pub const FIRST_ID: MdsId = MdsId(1);
@@ -123,7 +130,7 @@ pub fn create_cluster(
         peers: &peers,
         initial_voters: &[],
         layout,
-        segment_bytes: LOG_SEGMENT,
+        segment_bytes: log_segment_bytes(),
         secured,
         announce: a.announce,
         extra_addresses: &a.extra_addresses,
@@ -186,7 +193,7 @@ pub fn add_member(
         peers: &peers,
         initial_voters: &born,
         layout: Layout::default(),
-        segment_bytes: LOG_SEGMENT,
+        segment_bytes: log_segment_bytes(),
         announce,
         extra_addresses,
         secured,

@@ -7,7 +7,7 @@ use daemon::former_members;
 use daemon::repo::{self, MdsRepo, REPO_VERSION};
 use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
-use host_setup::mds::LOG_SEGMENT;
+use host_setup::mds::log_segment_bytes;
 use manage::metadata_file;
 use meta_state::{RestoreRequest, State};
 use rustix::fs::{CWD, RenameFlags};
@@ -194,7 +194,7 @@ fn format(store: &Path, source: Source, desc: &MdsRepo, observer: &dyn Observer)
         cluster: origin.cluster,
         me: origin.owner,
         voters: vec![origin.owner],
-        segment_bytes: LOG_SEGMENT,
+        segment_bytes: log_segment_bytes(),
     };
     let (disk, index) = (RealDisk::open(store, Options::default())?, state.position().index);
     Ok(consensus::format_with_state(
