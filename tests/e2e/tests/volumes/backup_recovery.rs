@@ -61,6 +61,8 @@ fn a_file_that_cannot_be_stored_makes_the_backup_incomplete_until_it_is_excluded
             .is_ok_and(|shown| shown["last_run"]["ended"].is_string() && shown["last_run"]["totals"]["created"] == 0)
     })?;
     ensure!(c.run("status")?.stdout.contains("lacks `/my,home/ann/disk.img`"));
+    // restic does not wait for the lock of a scheduler that is pruning.
+    c.stop("scheduler")?;
 
     let created = partial_result(&c, "backup create /my,home", "is incomplete")?;
     assert_eq!(
@@ -75,7 +77,9 @@ fn a_file_that_cannot_be_stored_makes_the_backup_incomplete_until_it_is_excluded
     c.ok(&format!("backup create /my,home {exclusions}"))?;
     assert_eq!(c.sh(&format!("{RESTIC} -r nas ls latest | grep ^/"))?, expected);
     c.ok(&format!("backup schedule set s /my,home --every 365d --keep 1 {exclusions}"))?;
+    c.spawn_command("scheduler", c.command("backup scheduler"))?;
     c.ok("backup schedule run s")?;
+    c.stop("scheduler")?;
     assert_eq!(c.sh(&format!("{RESTIC} -r nas ls latest | grep ^/"))?, expected);
     Ok(())
 }

@@ -173,10 +173,13 @@ fn a_schedule_backs_up_directories_below_one_with_snapshots() -> Result<()> {
     let listed = c.sh("pstorage backup list --json | jq -r '.backups[].directories[].path' | sort | xargs")?;
     assert_eq!(listed, "/staff/ann /staff/ann /staff/bob /staff/bob\n");
     assert_eq!(c.sh("ls mnt/staff/.snapshots")?, "mine\n");
-    assert_eq!(c.sh(&format!("{RESTIC} -r nas dump --path /staff/ann latest /staff/ann/file"))?, "1\n");
     ensure!(c.ok("backup schedule list")?.contains("no volume or directory for `/gone`"));
     c.sh(r#"mkdir "mnt/staff/$(printf '\377')""#)?;
-    c.refused("backup schedule run s", "is not UTF-8")
+    c.refused("backup schedule run s", "is not UTF-8")?;
+    // restic does not wait for the lock of a scheduler that is pruning.
+    c.stop("scheduler")?;
+    assert_eq!(c.sh(&format!("{RESTIC} -r nas dump --path /staff/ann latest /staff/ann/file"))?, "1\n");
+    Ok(())
 }
 
 #[test]
