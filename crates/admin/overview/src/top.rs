@@ -328,18 +328,18 @@ mod tests {
         let mut s = screen();
         let all = shown(&mut s);
         assert!(all[0].starts_with("Cluster 'mycl'") && all[23].starts_with("a all"), "{all:#?}");
-        assert!(all.iter().any(|l| l.starts_with("MDSID")) && all.iter().any(|l| l.contains("1025")));
+        assert!(all.iter().any(|l| l.starts_with("MDSID")) && all.iter().any(|l| l.starts_with("1025")));
         assert!(press(&mut s, "c"));
         s.handle_key(KeyEvent::from(KeyCode::PageDown));
-        assert!(!shown(&mut s).iter().any(|l| l.contains("1025")), "the first row has scrolled off");
+        assert!(!shown(&mut s).iter().any(|l| l.starts_with("1025")), "the first row has scrolled off");
         for _ in 0..9 {
             s.handle_key(KeyEvent::from(KeyCode::PageDown));
         }
         assert!(shown(&mut s)[22].contains("1064"), "scrolling stops at the last row");
         assert!(press(&mut s, "cr"));
-        assert!(shown(&mut s)[8].contains("1064"), "{:#?}", shown(&mut s));
+        assert!(shown(&mut s)[9].contains("1064"), "{:#?}", shown(&mut s));
         assert!(press(&mut s, "/host1030\n"));
-        let found: Vec<String> = shown(&mut s).into_iter().filter(|l| l.contains(":1")).collect();
+        let found: Vec<String> = shown(&mut s).into_iter().filter(|l| l.ends_with(":1")).collect();
         assert!(found.len() == 1 && found[0].contains("1030"), "{found:?}");
         assert!(press(&mut s, "h") && shown(&mut s).iter().any(|l| l.contains("this help")));
         assert!(!press(&mut s, "q"));
