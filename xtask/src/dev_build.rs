@@ -124,3 +124,32 @@ impl TestProgram {
 pub fn built_binary(name: &str) -> String {
     std::env::current_exe().unwrap_or_default().with_file_name(name).display().to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dist::files::{recreate_dir, write};
+
+    /// Clippy warns about the `return`, and only a build with debug assertions has the other function.
+    const SOURCE: &str = "pub fn one() -> u8 { return 1; }\n#[cfg(debug_assertions)] fn only_with_assertions() {}";
+
+    #[test]
+    fn the_build_reports_lints_and_keeps_assertions() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        let dir = std::env::temp_dir().join(format!("xtask-lints-{}", std::process::id()));
+        for (settings, targets) in [("", "--lib --tests"), ("test = false", "--lib")] {
+            recreate_dir(&dir).unwrap();
+            let manifest = format!("[package]\nname = 'sample'\nedition = '2024'\n[lib]\n{settings}\n");
+            write(&dir.join("Cargo.toml"), &manifest, 0o644).unwrap();
+            write(&dir.join("src/lib.rs"), SOURCE, 0o644).unwrap();
+            // The second build compiles nothing.
+            for _ in 0..2 {
+                let step = cargo(root, "build", &format!("build --offline --target-dir=target {targets}"));
+                let problems = DevBuild::build(&dir, vec![step]).unwrap().lint_problems().concat();
+                assert!(problems.contains("needless_return"), "{problems}");
+                assert!(problems.contains("`only_with_assertions` is never used"), "{problems}");
+            }
+        }
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
+}
