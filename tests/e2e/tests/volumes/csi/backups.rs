@@ -86,6 +86,13 @@ fn a_restore_with_a_scoped_key_stops_at_the_reserve_for_guests() -> Result<()> {
             head -c 2M /dev/urandom >image; pstorage volume import old image; pstorage backup create old
             pstorage config set mds.alloc.fill_margin=50 mds.alloc.guest_reserve=50"
         ))?;
+        // The margin of a server changes with its next report.
+        let has_margin = |server: &serde_json::Value| {
+            server["free"].as_u64().zip(server["capacity"].as_u64()).is_some_and(|(free, all)| free <= all / 2 + 1)
+        };
+        d.cluster.wait_status("the new margin", |status| {
+            status["report"]["cs"].as_array().is_some_and(|servers| servers.iter().all(has_margin))
+        })?;
         let request = creation("new", 2, capability(BLOCK, SingleNodeWriter), from_snapshot(&handle(d, "old")?));
         d.refused(CONTROLLER, request.clone(), Code::ResourceExhausted, "reserved for guests");
         d.cluster.ok("config set mds.alloc.guest_reserve=5")?;
