@@ -48,7 +48,7 @@ impl TlsConfig {
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.private().to_vec()));
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let verifier = verifier.map_err(|_| KeyError::Corrupt("authority"))?;
-        let mut client = ClientConfig::builder_with_provider(provider.clone())
+        let mut client = ClientConfig::builder_with_provider(Arc::new(dialling_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(bad)?
             .with_webpki_verifier(verifier)
@@ -78,16 +78,21 @@ impl TlsConfig {
     }
 }
 
-/// Returns the algorithms for handshakes. X25519 comes first, because the provider's own choice, P-384, takes many times
-/// longer and adds no security to Ed25519 certificates.
+/// Returns the algorithms that are accepted from a peer.
 fn crypto_provider() -> CryptoProvider {
     #[expect(
         deprecated,
         reason = "this provider has no post-quantum key exchange; see docs/internals/decisions/0020-trust.md \
              for why it is used"
     )]
-    let mut provider = rustls::crypto::ring::default_provider();
-    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    rustls::crypto::ring::default_provider()
+}
+
+/// Offers only X25519. A server chooses P-384 whenever that is offered, in whatever order. It takes many times longer, and adds no
+/// security to Ed25519 certificates.
+fn dialling_provider() -> CryptoProvider {
+    let mut provider = crypto_provider();
+    provider.kx_groups.retain(|group| group.name() == NamedGroup::X25519);
     provider
 }
 
@@ -229,11 +234,23 @@ fn refusal(e: rustls::Error) -> Refusal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::tests::key;
+    use types::ClusterId;
 
     #[test]
-    fn x25519_is_preferred_and_the_choice_of_earlier_releases_is_accepted() {
-        let groups = Vec::from_iter(crypto_provider().kx_groups.iter().map(|group| group.name()));
-        assert_eq!(groups[0], NamedGroup::X25519);
-        assert!(groups.contains(&NamedGroup::secp384r1));
+    fn two_hosts_agree_on_x25519_in_one_round_trip() {
+        let authority = Authority::generate(ClusterId(1)).unwrap();
+        let config = TlsConfig::new(&key(&authority, "a", 1), None).unwrap();
+        let mut client = config.dial().unwrap();
+        let mut server = config.accept().unwrap();
+        assert_eq!(server.feed(&mut &client.output()[..]).unwrap(), Step::More);
+        assert_eq!(client.feed(&mut &server.output()[..]).unwrap(), Step::Done);
+        assert_eq!(server.feed(&mut &client.output()[..]).unwrap(), Step::Done);
+        assert_eq!(server.conn.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
+    }
+
+    #[test]
+    fn the_choice_of_earlier_releases_is_accepted() {
+        assert!(crypto_provider().kx_groups.iter().any(|group| group.name() == NamedGroup::secp384r1));
     }
 }

@@ -209,12 +209,12 @@ impl From<KeyError> for Refusal {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::authority::Authority;
     use types::ClusterId;
 
-    fn key(a: &Authority, host: &str, number: u64) -> Key {
+    pub fn key(a: &Authority, host: &str, number: u64) -> Key {
         let new = NewKey::generate();
         let facts =
             Identity { cluster: a.cluster(), host: host.into(), role: Role::Server, number, until: 4_000_000_000 };
