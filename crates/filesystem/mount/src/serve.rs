@@ -145,6 +145,7 @@ pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl Fn
             return ended;
         }
         (Err(ServeError::Loop(_)), Some(mounted)) => mounted.abandon(),
+        (Ok(()), Some(mounted)) => mounted.release(),
         _ => {}
     }
     let finished = server.finish();

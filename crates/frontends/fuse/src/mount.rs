@@ -292,6 +292,12 @@ impl Mount {
         let _ = self.abort();
         (self.done, self.hides_dead_mounts) = (true, false);
     }
+    /// Gives up the mount after the kernel has closed the connection. If it is still in place, another process has aborted it. It
+    /// then stays: `umount -f` aborts before it unmounts, and fails if the mount disappears in between.
+    pub fn release(mut self) {
+        self.hides_dead_mounts &= !self.is_mounted();
+        self.done = true;
+    }
     fn force(&self) -> Result<(), MountError> {
         if !self.is_mounted() {
             let error = "it is no longer mounted; close its device instead";

@@ -534,3 +534,15 @@ fn an_idle_mount_unmounts_without_servers() {
     assert!(c.shell("umount", r#"umount "$0""#, &a).wait(TIMEOUT).unwrap().success());
     assert!(c.fixture.process("a").wait(TIMEOUT).unwrap().success());
 }
+
+#[test]
+fn an_aborted_mount_stays_in_place_until_it_is_unmounted() {
+    let Some(mut c) = Cluster::new("aborted", 400) else { return };
+    let a = c.mount("a", "cache=strict");
+    let in_use = File::open(&a).unwrap();
+    assert_eq!(umount2(&a, MntFlags::MNT_FORCE), Err(Errno::EBUSY));
+    assert!(c.fixture.process("a").wait(TIMEOUT).unwrap().success());
+    assert_eq!(fs::write(a.join("file"), "").unwrap_err().kind(), std::io::ErrorKind::NotConnected);
+    drop(in_use);
+    umount2(&a, MntFlags::MNT_FORCE).unwrap();
+}
