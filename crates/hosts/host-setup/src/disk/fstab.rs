@@ -109,14 +109,15 @@ fn edit(table: &[u8], uuid: &str, point: Option<&Path>) -> Vec<u8> {
 fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     let save =
         |path: &Path| File::create(path).and_then(|mut file| file.write_all(content).and_then(|()| file.sync_all()));
+    // In a container, the file may be a mount point, in a directory that is read-only or belongs to others too.
+    if !host::mountinfo::at(path)?.is_empty() {
+        return save(path);
+    }
     let temporary = path.with_added_extension("pstorage-new");
     save(&temporary)?;
     fs::set_permissions(&temporary, fs::metadata(path).map_or(Permissions::from_mode(0o644), |old| old.permissions()))?;
-    match fs::rename(&temporary, path) {
-        // In a container, the file may be a mount point.
-        Err(e) if e.kind() == ErrorKind::ResourceBusy => fs::remove_file(&temporary).and_then(|()| save(path)),
-        result => result.and_then(|()| path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())),
-    }
+    fs::rename(&temporary, path)?;
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
 
 #[cfg(test)]
