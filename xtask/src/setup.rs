@@ -54,6 +54,7 @@ const TESTS: &[Requirement] = &[
     ("faketime", "faketime", "wrong clocks on test hosts"),
     ("/lib/systemd/systemd", "systemd", "testing the order of the units"),
     ("jq", "jq", "reading JSON in scripts"),
+    ("pkill", "procps", "signalling processes on test hosts"),
     ("restic", "restic", "checking backups independently"),
     ("qemu-system-x86_64", "qemu-system-x86", "migration tests"),
     ("/usr/share/doc/qemu-block-extra/copyright", "qemu-block-extra", "QEMU's iSCSI initiator"),

@@ -7,6 +7,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(150);
+/// How long the REST API waits for the checks of a background operation. After that it answers 202, and a refusal is the
+/// operation's error.
+pub const OPERATION_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Clone)]
 pub struct Client {

@@ -4,7 +4,7 @@ pub mod host_requests;
 mod removal;
 
 use crate::jobs::JobReport;
-use crate::servers::CsId;
+use crate::servers::{CsId, registration};
 use crate::{Cluster, Result};
 use session::disks::requests::{Action, Reply, Request};
 use session::disks::{self, Cache};
@@ -125,10 +125,7 @@ impl Disks<'_> {
                 return Err(refusal);
             }
         }
-        let mut monitored = leaving.iter().filter(|disk| disk.record.is_some());
-        self.0.with_link(|link| {
-            monitored.try_for_each(|disk| Request::submit(link, disk.server.id, Action::Release).map(drop))
-        })
+        self.0.with_link(|link| leaving.iter().try_for_each(|disk| request_release(link, disk)))
     }
 
     /// Like [`Self::start_removal`], and waits until the servers are gone. It can be repeated after an interruption.
@@ -185,6 +182,14 @@ impl Disks<'_> {
     }
 }
 
+/// Asks the disk's monitor, if there is one, to unregister it. The monitor of a joined host may have yet to publish a new disk.
+fn request_release(link: &mut Link, disk: &Disk) -> anyhow::Result<()> {
+    if disk.record.is_some() || crate::hosts::has_joined(link, disk.host())? {
+        Request::submit(link, disk.server.id, Action::Release)?;
+    }
+    Ok(())
+}
+
 fn unfinished(host: &str) -> anyhow::Error {
     error_as!(TimedOut, "host {host} has not finished; see `pstorage disk list`")
 }
@@ -195,6 +200,7 @@ fn unexpected(reply: &impl std::fmt::Debug) -> crate::Error {
 
 /// Returns those of the disks that the cluster has.
 fn check(link: &mut Link, ids: &[CsId], new: Option<&NewDisk>) -> anyhow::Result<Vec<Disk>> {
+    registration::wait(link)?;
     let layout = volumes::by_inode(link, volume::ROOT)?.layout;
     let stripes = session::leader::Leader::of(link)?.encoding_status()?;
     let all = list(link)?;

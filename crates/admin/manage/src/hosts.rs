@@ -19,6 +19,7 @@ pub(crate) use forecast::with_new_server;
 pub use inventory::{Host, HostState, assemble, is_silent};
 pub use machines::Machine;
 pub use port_checks::PortCheck;
+pub(crate) use records::has_joined;
 pub use records::{FailureDomains, Policy, Record, RecordState};
 pub use removal::{MetadataServerAfterCancel, RemovalPlan};
 pub use topology::{Topology, Watcher};

@@ -2,6 +2,7 @@
 
 mod planned_stop;
 mod power;
+pub(crate) mod registration;
 mod stop_check;
 
 use crate::disks::NewDisk;
@@ -79,6 +80,7 @@ impl Servers<'_> {
     pub(crate) fn drain_confirmed(&self, ids: &[CsId], force: bool) -> Result<()> {
         let name = self.0.name()?;
         self.0.with_link_within(CONNECT_TIMEOUT, |link| {
+            registration::wait(link)?;
             for (i, cs) in ids.iter().enumerate() {
                 if let Err(e) = link.meta(MetaOp::ReleaseCs { cs: *cs, force })? {
                     let stripes = Leader::of(link)?.encoding_status()?;

@@ -14,13 +14,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
-use std::time::{Duration, Instant};
-use testkit::http::Client;
+use std::time::Instant;
+use testkit::http::{Client, OPERATION_CHECK_TIMEOUT};
 use testkit::manual_cluster::{ManualCluster, TIMEOUT, pattern};
 use testkit::process::wait_until;
-
-/// If the checks of an operation take this long, the server accepts it, and reports a refusal as its failure.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Sends `METHOD PATH [BODY]`, and returns the status and the body. A relative path is below `/api/v2/`.
 fn send(client: &Client, line: &str) -> (u16, Value) {
@@ -42,7 +39,7 @@ fn call(client: &Client, line: &str, status: u16) -> Value {
 fn refused(client: &Client, line: &str, status: u16, kind: &str) {
     let started = Instant::now();
     let (actual, mut body) = send(client, line);
-    if actual == 202 && started.elapsed() >= CHECK_TIMEOUT {
+    if actual == 202 && started.elapsed() >= OPERATION_CHECK_TIMEOUT {
         body = call(client, &format!("GET operations/{}?wait=60", body["id"].as_str().unwrap()), 200);
     } else {
         assert_eq!(actual, status, "{line}: {body}");

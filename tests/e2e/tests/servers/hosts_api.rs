@@ -4,8 +4,9 @@ use crate::fixture::{Fixture, program};
 use crate::hosts::{print_diagnosis, token_in};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
+use std::time::Instant;
 use testkit::hosts::{Operator, SpareDisk};
-use testkit::http::Client;
+use testkit::http::{Client, OPERATION_CHECK_TIMEOUT, Response};
 use testkit::prerequisite::{has_device, has_root};
 
 struct Site {
@@ -15,11 +16,15 @@ struct Site {
 
 impl Site {
     /// Sends `METHOD PATH [BODY]`.
-    fn call(&mut self, line: &str, status: u16) -> Result<Value> {
+    fn send(&mut self, line: &str) -> Result<Response> {
         let mut parts = line.splitn(3, ' ');
         let [method, path, body] = std::array::from_fn(|_| parts.next().unwrap_or_default());
         let send = || self.api.send(method, &format!("/api/v2/{path}"), body);
-        let response = self.o.hosts.host(1).namespaces()?.run_in_network(send)?;
+        self.o.hosts.host(1).namespaces()?.run_in_network(send)
+    }
+
+    fn call(&mut self, line: &str, status: u16) -> Result<Value> {
+        let response = self.send(line)?;
         ensure!(response.status == status, "{line}: {} {}", response.status, response.body);
         Ok(response.json())
     }
@@ -28,6 +33,20 @@ impl Site {
         let body = self.call(line, status)?;
         ensure!(body.to_string().contains(text), "{line}: no `{text}` in {body}");
         Ok(body)
+    }
+
+    /// Checks that a background operation is refused. If its checks are slow, the operation has the refusal instead of the response.
+    fn expect_refusal(&mut self, line: &str, status: u16, text: &str) -> Result<()> {
+        let started = Instant::now();
+        let response = self.send(line)?;
+        let mut body = response.json();
+        if response.status == 202 && started.elapsed() >= OPERATION_CHECK_TIMEOUT {
+            body = self.call(&format!("GET operations/{}?wait=60", body["id"].as_str().context("no id")?), 200)?;
+        } else {
+            ensure!(response.status == status, "{line}: {} {body}", response.status);
+        }
+        ensure!(body["error"].to_string().contains(text), "{line}: no `{text}` in {body}");
+        Ok(())
     }
 
     /// Returns the path of the operation.
@@ -80,7 +99,7 @@ fn disks_are_added_and_hosts_are_removed_from_another_host() -> Result<()> {
         move_resources(&mut site)?;
         add_and_replace_disk(&mut site)?;
         remove_running_host(&mut site)?;
-        site.o.run_ok(5, &format!("{join} --disk /srv/a --disk /srv/b"))?;
+        site.o.run_ok(5, &format!("{join} --disk /srv/a"))?;
         remove_dead_disk_and_host(&mut site)?;
         site.o.run_ok(1, "pstorage fs cat /file | cmp - data").map(drop)
     };
@@ -95,11 +114,11 @@ fn check_guards(s: &mut Site) -> Result<()> {
         ensure!((host["removable"] == true) == (1..4).contains(&index) && host["outdated"] != true, "{host}");
     }
     s.expect("GET hosts/host1/removal", 200, "mycl.password on the host is lost")?;
-    s.expect("DELETE hosts/host1", 422, "it is this host")?;
+    s.expect_refusal("DELETE hosts/host1", 422, "it is this host")?;
     s.expect("GET hosts/host2/removal", 200, r#""possible":false"#)?;
-    s.expect("DELETE hosts/host2", 507, "only 2 running chunk servers would remain")?;
+    s.expect_refusal("DELETE hosts/host2", 507, "only 2 running chunk servers would remain")?;
     let disk = s.disk_of("host2")?;
-    s.call(&format!("DELETE disks/{disk}"), 507).map(drop)
+    s.expect_refusal(&format!("DELETE disks/{disk}"), 507, "only 2 running chunk servers would remain")
 }
 
 fn move_resources(s: &mut Site) -> Result<()> {
@@ -123,8 +142,8 @@ fn add_and_replace_disk(s: &mut Site) -> Result<()> {
     s.o.run_ok(4, &format!("pstorage disk devices | grep '{path} .*yes'; mkswap {path}"))?;
     s.o.run_ok(2, &format!("pstorage disk devices --host host4 | grep '{path} .*no: it is not empty (swap)'"))?;
     let other = json!({ "path": second.path, "disk": confirmed["disk"] });
-    s.expect(&format!("POST hosts/host4/disks {other}"), 422, "not the one that was confirmed")?;
-    s.expect(&format!("POST hosts/host4/disks {confirmed}"), 422, "not empty (swap)")?;
+    s.expect_refusal(&format!("POST hosts/host4/disks {other}"), 422, "not the one that was confirmed")?;
+    s.expect_refusal(&format!("POST hosts/host4/disks {confirmed}"), 422, "not empty (swap)")?;
     s.expect(r#"POST hosts/host4/disks/check {"path": "/srv/new"}"#, 422, "neither a block device")?;
     s.o.run_ok(4, &format!("wipefs {path} | grep swap; wipefs --all {path}"))?;
     // The second request must not format the disk again.
@@ -171,8 +190,13 @@ fn remove_running_host(s: &mut Site) -> Result<()> {
 }
 
 fn remove_dead_disk_and_host(s: &mut Site) -> Result<()> {
+    // The disk is removed before the host's monitor has published it.
+    let signal_monitor = |signal| format!("pkill -{signal} --full 'dis[k] monitor'");
+    s.o.retry(5, &signal_monitor("STOP"))?;
+    s.o.run_ok(5, "pstorage disk add /srv/b")?;
     let disk = s.o.json(5, "pstorage service csd stop /srv/b >&2; jq .id /srv/b/cs.json")?;
     s.complete(&format!("DELETE disks/{disk}"))?;
+    s.o.run_ok(5, &signal_monitor("CONT"))?;
     s.o.retry(5, "! pstorage service list | grep /srv/b")?;
 
     s.o.hosts.power_cut(3)?;

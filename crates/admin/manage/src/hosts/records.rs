@@ -50,6 +50,11 @@ pub enum RecordState {
     Stopping,
 }
 
+/// Whether `init` or `join` has set the host up.
+pub(crate) fn has_joined(link: &mut Link, host: &str) -> Result<bool> {
+    Ok(HostRecord::find(link, host)?.is_some())
+}
+
 pub(super) struct HostRecord;
 
 impl records::Record for HostRecord {
