@@ -174,6 +174,8 @@ fn a_restore_of_a_directory_continues_after_a_kill_and_past_damage() -> Result<(
     }
     let mut c = directory_backups::start("restore-resume-directory")?;
     c.sh(directory_backups::POPULATE)?;
+    // The order of the blobs in a pack varies. After this backup, the large file gets a pack to itself.
+    c.ok("backup create /srv/data")?;
     c.sh("mkdir mnt/srv/data/sub/deep/last; head -c 12M /dev/urandom >mnt/srv/data/sub/deep/last/large
           pstorage backup create /srv/data")?;
     let original = directory_backups::describe(&c, "mnt/srv/data")?;
