@@ -24,7 +24,7 @@ fn actions(printed: &Value) -> String {
 #[test]
 fn everything_comes_back_and_a_killed_group_continues_from_its_instant() -> Result<()> {
     let old = backups::start("restore-all-old", 1, "1:1")?;
-    old.sh("for name in data log vm1; do head -c 8M /dev/urandom | pstorage volume import $name -; done
+    old.sh("for pair in data:2M log:14M vm1:8M; do head -c ${pair#*:} /dev/urandom | pstorage volume import ${pair%:*} -; done
         pstorage fs mkdir -p /staff/ann; echo text >file; pstorage fs put file /staff/ann/file; pstorage backup create /staff/ann
         pstorage backup create vm1; pstorage volume rename vm1 vm2; pstorage backup create vm2; pstorage backup create data log")?;
     let expected = content(&old, "data log vm2")?;
@@ -38,7 +38,8 @@ fn everything_comes_back_and_a_killed_group_continues_from_its_instant() -> Resu
     new.refused("backup restore db*", "no backup has `db*`")?;
     new.refused("backup restore data log --as other", "--suffix")?;
 
-    new.spawn_command("restore", new.command("backup restore data log --jobs 1 --rate 1M"))?;
+    // At this rate, `log` takes almost a minute, so the restore is killed long before its end.
+    new.spawn_command("restore", new.command("backup restore data log --jobs 1 --rate 256K"))?;
     wait_until("the first volume", TIMEOUT, || new.ok("volume info data").is_ok())?;
     new.kill("restore")?;
     ["data", "log"].iter().try_for_each(|volume| io(&old, volume, &["write -P 1 0 4k"]))?;
