@@ -74,14 +74,14 @@ fn the_first_writer_owns_a_volume_until_it_closes_it() -> Result<()> {
     ensure!(!c.run("volume set v --access shared")?.status.success());
     c.ok("volume resize v --size 16M")?;
     first.run("write -P 2 0 4k")?;
-    first.quit()?;
+    quit(&c, first)?;
 
     guest(&c, "two", "v")?.run("write -P 3 0 4k")?;
     // That one was killed, and its gateway can tell.
     wait_for_owner(&c, "v", None)?;
     c.ok("volume attach v --to one")?;
     ensure!(guest(&c, "two", "v").is_err());
-    guest(&c, "one", "v")?.quit()?;
+    quit(&c, guest(&c, "one", "v")?)?;
     c.refused("volume delete v", "volume detach v")?;
     c.ok("volume detach v")?;
     let events = c.ok("get-event")?;
