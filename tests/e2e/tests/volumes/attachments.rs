@@ -299,6 +299,8 @@ fn a_fenced_guest_cannot_write_the_next_volume_of_that_name() -> Result<()> {
         start_gateway(&mut c, "one")?;
         c.process("one")?.wait_for(&format!("process {} has been fenced", old.pid()), 0, TIMEOUT)?;
         expect_byte(&c, "v", 0)?;
+        // The reader has become the owner, because the volume had none.
+        wait_for_owner(&c, "v", None)?;
     }
     Ok(())
 }
