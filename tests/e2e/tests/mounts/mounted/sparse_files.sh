@@ -3,6 +3,20 @@ W=$L/mnt
 mkdir "$W"
 pstorage mount -o metadata=writeback "pstorage://$PSTORAGE_NAME/$0" "$W"
 allocated() { du -k "$1" | cut -f1; }
+listed() { ls -s "$1" | head -1; }
+# prints TEXT COMMAND...
+# A mount gives a count up after 1 s, and reports an estimate for the next 5 s, which the kernel caches for another second. Any
+# stat since the previous check may have begun that count, so a check is repeated only if it ends 1 s or more after that one.
+prints() {
+	expected=$1; shift
+	until test "$("$@")" = "$expected"; do
+		test $(($(date +%s%N) - checked_at)) -ge 1000000000 || return 1
+		sleep 6
+		checked_at=$(date +%s%N)
+	done
+	checked_at=$(date +%s%N)
+}
+checked_at=$(date +%s%N)
 # fill FILE OFFSET LENGTH, in KiB
 fill() { dd if=/dev/urandom of="$1" bs=4k seek=$(($2 / 4)) count=$(($3 / 4)) conv=notrunc status=none; }
 
@@ -15,23 +29,23 @@ for mode in sync writeback; do
 	truncate -s 8G "$here/image"
 	fill "$here/image" 4096 1024
 	fill "$here/image" 5000000 1024
-	test "$(allocated "$here/image")" = 2048
-	test "$(allocated "$there/image")" = 2048
+	prints 2048 allocated "$here/image"
+	prints 2048 allocated "$there/image"
 	fallocate -p -o 4M -l 512K "$here/image"
-	test "$(allocated "$here/image")" = 1536
-	test "$(allocated "$there/image")" = 1536
+	prints 1536 allocated "$here/image"
+	prints 1536 allocated "$there/image"
 	fill "$there/image" 0 64
-	test "$(allocated "$here/image")" = 1600
-	test "$(ls -s "$here" | head -1)" = "total 1600"
+	prints 1600 allocated "$here/image"
+	prints "total 1600" listed "$here"
 
 	# A file within one chunk, on the mount that has made its holes.
 	fill "$here/small" 1600 52
-	test "$(allocated "$here/small")" = 52
+	prints 52 allocated "$here/small"
 	fill "$here/punched" 0 256
-	test "$(allocated "$here/punched")" = 256
+	prints 256 allocated "$here/punched"
 	fallocate -p -l 192K "$here/punched"
-	test "$(allocated "$here/punched")" = 64
+	prints 64 allocated "$here/punched"
 	truncate -s 1M "$here/punched"
-	test "$(allocated "$here/punched")" = 64
+	prints 64 allocated "$here/punched"
 done
 umount "$W"
