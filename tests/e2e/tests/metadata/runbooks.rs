@@ -22,6 +22,13 @@ fn wait_restored(c: &ManualCluster) -> Result<()> {
     c.wait_status("the restore to finish", |s| s["metadata"]["restore"]["is_finished"] == true).map(drop)
 }
 
+/// Waits until all three metadata servers have what is committed now. Any two are a quorum without the third.
+fn wait_replicated(c: &ManualCluster) -> Result<()> {
+    let committed = c.applied_by(1)?.max(c.applied_by(2)?).max(c.applied_by(3)?);
+    let have_all = || (1..=3).all(|n| c.applied_by(n).is_ok_and(|applied| applied >= committed));
+    Ok(wait_until("all servers to have the metadata", TIMEOUT, have_all).map(drop)?)
+}
+
 #[test]
 fn a_corrupt_server_is_rebuilt_from_its_peers() -> Result<()> {
     let mut c = cluster("rebuild")?;
@@ -45,9 +52,7 @@ fn one_survivor_recovers_a_lost_quorum() -> Result<()> {
     let mut c = cluster("recover")?;
     c.create(3, 2, "2:1")?;
     c.put("/known", &pattern(1, MIB))?;
-    // The other two are a quorum without it.
-    let committed = c.applied_by(1)?.max(c.applied_by(2)?);
-    wait_until("the survivor to have the file", TIMEOUT, || c.applied_by(3).is_ok_and(|applied| applied >= committed))?;
+    wait_replicated(&c)?;
     c.stop("mds3")?;
     c.refused("metadata recover -r mds3", "still has working metadata servers")?;
     c.put("/missed", &pattern(2, MIB))?;
@@ -74,6 +79,7 @@ fn one_survivor_recovers_a_lost_quorum() -> Result<()> {
 fn a_recovered_server_gives_way_to_a_working_quorum() -> Result<()> {
     let mut c = cluster("give-way")?;
     c.create(3, 1, "1:1")?;
+    wait_replicated(&c)?;
     c.stop("mds3")?;
     c.put("/missed", &pattern(2, MIB))?;
     c.stop("cs1")?;
@@ -100,6 +106,7 @@ fn a_recovered_server_gives_way_to_a_working_quorum() -> Result<()> {
 fn a_working_quorum_ignores_a_server_that_has_finished_a_recovery() -> Result<()> {
     let mut c = cluster("two-histories")?;
     c.create(3, 1, "1:1")?;
+    wait_replicated(&c)?;
     c.stop("mds3")?;
     c.put("/missed", &pattern(2, MIB))?;
     c.stop("cs1")?;
@@ -123,6 +130,7 @@ fn a_working_quorum_ignores_a_server_that_has_finished_a_recovery() -> Result<()
 fn a_second_recovered_survivor_does_not_take_over() -> Result<()> {
     let mut c = cluster("survivors")?;
     c.create(3, 1, "1:1")?;
+    wait_replicated(&c)?;
     c.kill("mds1 mds2 mds3")?;
     ["mds1", "mds1", "mds2", "mds3"]
         .into_iter()
