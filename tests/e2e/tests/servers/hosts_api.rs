@@ -153,7 +153,9 @@ fn add_and_replace_disk(s: &mut Site) -> Result<()> {
     let old = s.disk_of("host4")?;
     let confirmed = s.check(&format!("disks/{old}"), &second)?;
     let new = &s.call(&format!("POST disks/{old}/replace {confirmed}"), 200)?["id"];
-    s.o.retry(4, &format!("! findmnt {path}"))?;
+    // The mount disappears while the device is still busy. The monitor then rewrites disks.json, and unregisters the server last.
+    s.o.retry(4, &format!("jq -e 'all(.services[]; .id != {old})' /etc/pstorage/services.json"))?;
+    s.o.run_ok(4, &format!("! findmnt {path}"))?;
     ensure!(s.disk_of("host4")? == *new);
 
     // The host has an encrypted disk whose key is missing.
