@@ -76,7 +76,9 @@ has_read_map() {
 	await grep -q Serving $1-map.log
 	qemu-img bench -f raw -c 300 -d 4 -s 4k "nbd+unix:///native:ro?socket=$1-map.sock" >&2
 	grep -c pstorage-read-map /proc/$!/maps || true
+	# The volume is listed as attached until the gateway has closed it.
 	kill $!
+	wait $! || true
 }
 test "$(has_read_map admin) $(has_read_map guest)" = "1 0"
 
