@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 /// The names of a dialog's fields, each with what is typed or chosen. A checkbox is toggled.
 pub type Fields<'a> = &'a [(&'a str, &'a str)];
 
-/// Its form is the topmost one.
-const FORM: &str = "[...document.querySelectorAll('dialog form')].at(-1)";
+/// The form of the topmost dialog. A dialog that was cancelled stays in the document until the browser's next frame.
+const FORM: &str = "[...document.querySelectorAll('dialog[open] form')].at(-1)";
 const USAGE_ERROR: i32 = 2;
 
 impl Browser {
