@@ -46,6 +46,7 @@ fn a_command_is_added_restarted_moved_stopped_and_removed() -> Result<()> {
     )?;
     ensure!(c.ok(&format!("ha add web -- sh {}", script.display()))?.starts_with("web: running on "));
     c.refused("ha add web -- true", "exists")?;
+    wait_for_managers(&c)?;
     let first = node_of(&c, 0)?;
     let read_pid = || std::fs::read_to_string(&pid).unwrap_or_default();
     wait_until("the process id", TIMEOUT, || read_pid().ends_with('\n'))?;
@@ -108,6 +109,7 @@ fn a_restore_of_the_metadata_runs_each_resource_of_the_backup_once() -> Result<(
         c.ok(&format!("ha add {name} -- sh {} {}", script.display(), c.path(name).display()))
     };
     add(&c, "old")?;
+    wait_for_managers(&c)?;
     c.ok("metadata backup backup")?;
     add(&c, "new")?;
     c.ok("ha move old")?;
@@ -219,6 +221,7 @@ fn pacemakers_tools_manage_an_imported_promotable_clone_with_alerts() -> Result<
     std::fs::write(&file, cib)?;
     c.ok(&format!("ha import {file}"))?;
     c.refused(&format!("ha import {file}"), "--replace")?;
+    wait_for_managers(&c)?;
     wait_json(&c, "ha status", |status| status["resources"][1].to_string().contains("\"Promoted\""))?;
     wait_until("an alert", TIMEOUT, || std::fs::read_to_string(&alerts).is_ok_and(|text| text.contains("promote db")))?;
 
@@ -289,7 +292,7 @@ fn agents_and_managers_follow_a_restore_to_a_new_address() -> Result<()> {
         let has_rejoined = || agent.output().is_ok_and(|log| log.matches("has joined").count() == 2);
         wait_until("the agent to rejoin", TIMEOUT, has_rejoined)?;
     }
-    wait_json(&c, "ha status", |status| (0..2).all(|n| status["nodes"][n]["state"] == "online"))?;
+    wait_for_managers(&c)?;
     node_of(&c, 0)?;
     c.ok("ha restart web").map(drop)
 }
@@ -328,7 +331,7 @@ fn nothing_is_moved_to_a_node_whose_mount_has_died() -> Result<()> {
     command.envs(c.command("").get_envs().filter_map(|(name, value)| Some((name, value?))));
     c.spawn_command("a", command)?.wait_for("has joined", 0, TIMEOUT)?;
     c.ok("ha add web -- sleep 999")?;
-    wait_json(&c, "ha status", |status| (0..2).all(|n| status["nodes"][n]["state"] == "online"))?;
+    wait_for_managers(&c)?;
     c.ok("ha move web a")?;
     c.ok("ha move web b")?;
 

@@ -60,6 +60,9 @@ impl Nodes {
         }
         let nodes = Nodes(c);
         nodes.install("ocf/resource.d/test/Logger", AGENT)?;
+        // Both nodes must be there for the first plan of a test's resources.
+        nodes.import("")?;
+        wait_for_managers(&nodes.0)?;
         Ok(nodes)
     }
 

@@ -59,6 +59,12 @@ fn wait_json(c: &ManualCluster, args: &str, is_wanted: impl Fn(&Value) -> bool) 
     waited.with_context(|| last.to_string()).map(|_| last)
 }
 
+/// Waits until both nodes take part in HA. Their managers start only after the first configuration, and the first one waits
+/// just five seconds for the other before it starts the resources alone.
+fn wait_for_managers(c: &ManualCluster) -> Result<()> {
+    wait_json(c, "ha status", |status| (0..2).all(|n| status["nodes"][n]["state"] == "online")).map(drop)
+}
+
 /// Waits until a process has exited, and returns its exit code and output.
 fn finish(c: &mut ManualCluster, name: &str) -> Result<(Option<i32>, String)> {
     let process = c.process(name)?;
