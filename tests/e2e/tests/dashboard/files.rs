@@ -5,6 +5,9 @@ use crate::can_run;
 use crate::cluster::{self, PASSWORD, check};
 use anyhow::{Result, ensure};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
+use testkit::manual_cluster::TIMEOUT;
+use testkit::process::wait_until;
 
 const ODD_NAME: &str = "<img src=x> a&b#c?%2F";
 
@@ -75,6 +78,9 @@ fn a_directory_is_limited_snapshotted_and_rolled_back() -> Result<()> {
     write("second")?;
     b.destroy("Roll back: /team@monday", "what has changed in directory /team", "/team", "is complete")?;
     assert_eq!(c.ok("fs cat /team/file")?, "first\n");
+    // The schedule would take a second snapshot if a new hour began before its end.
+    let has_a_minute_left = || UNIX_EPOCH.elapsed().is_ok_and(|time| time.as_secs() % 3600 < 3600 - 60);
+    wait_until("the next hour", TIMEOUT, has_a_minute_left)?;
     b.act("Schedule snapshots: /team", &[("interval", "1h"), ("keep", "24h,7d")], "Scheduled")?;
     b.shows(&["Every hour, keeping 24h,7d", "auto-1h-"])?;
     check_widths(&mut b, "files")?;
