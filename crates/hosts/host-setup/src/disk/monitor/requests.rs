@@ -40,13 +40,14 @@ impl Server {
     }
 
     pub fn poll(&mut self) -> Result<()> {
-        let servers = local_servers(self.at.name()?)?;
-        if servers.is_empty() && require_server_key(self.at.name()?).is_err() {
+        if local_servers(self.at.name()?)?.is_empty() && require_server_key(self.at.name()?).is_err() {
             return Ok(());
         }
         let answer = self.leader()?.query(&Query::DirectoryVersion { name: DISK_REQUESTS_DIRECTORY.into() })?;
         let Answer::Version(version) = answer else { return Err(unexpected(&answer)) };
         if version != self.version {
+            // In this order, the list has every server that a request of this version can name.
+            let servers = local_servers(self.at.name()?)?;
             let is_local = |cs: CsId| servers.iter().any(|server| server.id == cs.0);
             let all = with_session(&self.at, |link| Request::list(link, is_local))?;
             let (releases, others): (_, Vec<_>) =
