@@ -73,9 +73,9 @@ impl Mirrors<'_> {
     }
 
     /// Adds and removes volumes. The others stay protected while the added ones are sent in the background. The copy of a removed
-    /// volume becomes an ordinary volume of the peer.
-    pub fn change_volumes(&self, name: &str, added: &[String], removed: &[String]) -> Result<Outcome> {
-        Ok(self.local().change_volumes(name, added, removed)?)
+    /// volume becomes an ordinary volume of the peer. `change` takes effect before the added ones are sent.
+    pub fn change_volumes(&self, name: &str, added: &[String], removed: &[String], change: Change) -> Result<Outcome> {
+        Ok(self.local().change_volumes(name, added, removed, change)?)
     }
 
     /// Returns once the copy has everything that was written before the call. This process sends the data.

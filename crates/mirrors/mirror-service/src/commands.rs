@@ -49,6 +49,12 @@ impl Change {
         settings.check()?;
         Ok(settings)
     }
+
+    /// `settings` are the result of [`Self::apply_to`].
+    fn store(self, mirror: &mut Mirror, settings: Settings) {
+        mirror.settings = settings;
+        mirror.is_paused = self.is_paused.unwrap_or(mirror.is_paused);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -235,14 +241,16 @@ impl<'a> Local<'a> {
         Need { action, work: Work::Mirror, accuracy: Accuracy::About, estimate }.confirm_in(link, self.observer)
     }
 
-    /// Adds and removes volumes, unless the peer refuses that. The mirror services then send the new ones.
-    pub fn change_volumes(self, name: &str, added: &[String], removed: &[String]) -> Result<Outcome> {
+    /// Adds and removes volumes, unless the peer refuses that. The mirror services then send the new ones, and
+    /// `change` already applies to that transfer.
+    pub fn change_volumes(self, name: &str, added: &[String], removed: &[String], change: Change) -> Result<Outcome> {
         if let Some(volume) = added.iter().find(|volume| removed.contains(volume)) {
             bail_as!(InvalidInput, "volume `{volume}` cannot be both added and removed; leave out one of them");
         }
         self.run(name, "change the volumes of", Scope::Primary, |side| {
             let (mirror, link) = (side.mirror.clone(), side.site.link()?);
             require_level(link, MEMBERSHIP_LEVEL, "that")?;
+            let settings = change.apply_to(mirror.settings)?;
             let mut leaving = Vec::new();
             for volume in removed {
                 let unknown = || ErrorKind::NotFound.error(format!("volume `{volume}` does not belong to it"));
@@ -257,6 +265,7 @@ impl<'a> Local<'a> {
             }
             // A tag that the record lacks has no effect, so a failure can leave it.
             side.change_members(&joining, &leaving)?;
+            side.update(|mirror| change.store(mirror, settings))?;
             make_due(&mut side.site)
         })
     }
@@ -292,9 +301,7 @@ impl<'a> Local<'a> {
             anyhow::ensure!(side.mirror.is_primary(), Refusal::NotPrimary);
             let old = side.mirror.settings;
             let settings = change.apply_to(old)?;
-            side.update(|mirror| {
-                (mirror.settings, mirror.is_paused) = (settings, change.is_paused.unwrap_or(mirror.is_paused))
-            })?;
+            side.update(|mirror| change.store(mirror, settings))?;
             side.site.report(|mirror| MirrorEvent::Set { mirror });
             // The copy learns the interval from a transfer, and would report the mirror as overdue until then.
             if settings.interval > old.interval { make_due(&mut side.site) } else { Ok(()) }

@@ -314,12 +314,13 @@ pub fn mirror(at: &ClusterSpec, a: &MirrorArgs) -> Result<()> {
             }
         }
         Command::Set { selection, every, rate, add, remove, yes } => {
+            let change = Change { interval: *every, rate: *rate, is_paused: None };
             if !add.is_empty() || !remove.is_empty() {
                 let [name] = &selection.names[..] else { bail!("a volume belongs to one mirror; name only that one") };
                 let cluster = Terminal::default().quiet(a.quiet).assuming_yes(*yes).manage(&at);
-                cluster.mirrors().change_volumes(name, add, remove)?;
+                cluster.mirrors().change_volumes(name, add, remove, change)?;
             }
-            set(selection, Change { interval: *every, rate: *rate, is_paused: None }, "Changed")?
+            set(selection, change, "Changed")?
         }
         Command::Pause(selection) => set(selection, Change { is_paused: Some(true), ..Change::default() }, "Paused")?,
         Command::Resume(selection) => {

@@ -163,7 +163,7 @@ pub fn change(call: Call, (Path(at), Body(new)): (Path<InMirror>, Body<MirrorCha
         let mirror = call.cluster.mirrors().list()?.get(&at.mirror)?.mirror.clone();
         let present = mirror.all_members().map(|member| mirror.name_of(member).to_owned());
         let removed = Vec::from_iter(present.filter(|name| !wanted.contains(name)));
-        call.cluster.mirrors().change_volumes(&at.mirror, &wanted, &removed)?;
+        call.cluster.mirrors().change_volumes(&at.mirror, &wanted, &removed, change)?;
     }
     Ok(Json(describe(&call.cluster.mirrors().set(&at.mirror, change)?.status)))
 }
