@@ -82,6 +82,19 @@ impl Directory {
         Ok(())
     }
 
+    /// Creates a directory and its parents, but never the root, which may have disappeared since it was checked.
+    fn create_directory(&self, directory: &Path) -> io::Result<()> {
+        let mut path = self.root.clone();
+        for component in directory {
+            path.push(component);
+            if !path.is_dir() {
+                let created = DirBuilder::new().mode(0o700).create(&path);
+                created.or_else(|e| if path.is_dir() { Ok(()) } else { Err(e) })?;
+            }
+        }
+        Ok(())
+    }
+
     /// Flushes every directory that leads to the object, because any of them may be new.
     fn sync_parents(&self, name: &str) -> io::Result<()> {
         Path::new(name).ancestors().skip(1).try_for_each(|parent| File::open(self.root.join(parent))?.sync_all())
@@ -93,9 +106,8 @@ impl Target for Directory {
         self.counter.lock().writes += 1;
         self.access(name, |path| {
             let staging = self.root.join(STAGING);
-            for directory in [&staging, path.parent().unwrap_or(&self.root)] {
-                DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            }
+            self.create_directory(Path::new(STAGING))?;
+            Path::new(name).parent().map_or(Ok(()), |parent| self.create_directory(parent))?;
             let mut file = tempfile::NamedTempFile::with_prefix_in(STAGING_PREFIX, staging)?;
             file.write_all(data)?;
             file.as_file().sync_all()?;
