@@ -25,7 +25,8 @@ use wire::file_snapshots::{
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::versions::SnapshotUsage;
 
-const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Outlasts an election or the loss of a chunk server.
+const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Longer than a writer that has failed keeps its lease.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
