@@ -20,7 +20,7 @@ use web_access::WebAccess;
 const BATCH_INTERVAL: Duration = Duration::from_millis(500);
 const SUMMARY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// An event has 1,024 bytes, and a long request must not displace its outcome.
 const ACTION_BYTES_MAX: usize = 160;
 const REQUEST_BYTES_MAX: usize = 320;
@@ -92,6 +92,11 @@ impl Audit {
         lock(&self.backlog).release_summaries(None);
         self.changed.notify_all();
         drop(self.changed.wait_timeout_while(lock(&self.backlog), SHUTDOWN_TIMEOUT, |backlog| !backlog.is_empty()));
+        if !lock(&self.backlog).is_empty() {
+            tracing::warn!(
+                "the newest requests are missing from the cluster's event log, because it did not take them in time"
+            );
+        }
     }
 }
 
