@@ -105,6 +105,8 @@ impl Trial<'_> {
         for tool in ["crm_mon", "crm_resource"] {
             std::os::unix::fs::symlink(dir.join("pstorage"), trial.fx.file("bin").join(tool))?;
         }
+        // With the default, a busy machine could make healthy nodes stop their instances. No outage is measured here.
+        trial.fx.run(1, "set-config mds.failover.budget=12000")?;
         let _client = trial.start()?;
         let first = trial.verify("the start")?;
 
