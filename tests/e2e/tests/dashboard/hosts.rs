@@ -29,7 +29,7 @@ fn a_host_joins_gets_disks_and_is_removed() -> Result<()> {
     o.retry(1, "pstorage get-attr -p / | grep replicas=3:2")?;
     b.shows(&["4 hosts, 3 disks", "Leader"])?;
 
-    let (first, second) = (SpareDisk::new(&mut o, 4)?, SpareDisk::new(&mut o, 4)?);
+    let [first, second] = SpareDisk::only_pair(&mut o, 4)?;
     b.click("Add disk: host4")?;
     b.submit(&[("device", &first.path)])?;
     b.confirm("destroys all data", &first.path)?;

@@ -136,7 +136,7 @@ fn move_resources(s: &mut Site) -> Result<()> {
 
 /// The host has joined without a disk.
 fn add_and_replace_disk(s: &mut Site) -> Result<()> {
-    let (first, second) = (SpareDisk::new(&mut s.o, 4)?, SpareDisk::new(&mut s.o, 4)?);
+    let [first, second] = SpareDisk::only_pair(&mut s.o, 4)?;
     let (path, confirmed) = (&first.path, s.check("hosts/host4/disks", &first)?);
     ensure!(s.device(&first)?.is_some_and(|device| device["usable"] == true && device["size"] == 2u64 << 30));
     s.o.run_ok(4, &format!("pstorage disk devices | grep '{path} .*yes'; mkswap {path}"))?;

@@ -12,22 +12,26 @@ pub struct SpareDisk {
 
 impl SpareDisk {
     /// Also gives the host an `/etc/fstab` of its own, until it stops. All hosts see the device, but only this one may add it.
-    ///
-    /// From then on, the host lists only its spare disks. Listing opens each device exclusively, which would disturb other tests.
     pub fn new(operator: &mut Operator, host: usize) -> Result<SpareDisk> {
         let script = format!(
             "mountpoint -q /etc/fstab || {{ touch fstab; mount --bind fstab /etc/fstab; }}
-            mountpoint -q /sys/block || mount -t tmpfs tmpfs /sys/block
-            image=$(mktemp -p {:?} spare-XXXX.img)
-            truncate -s 2G \"$image\"
-            device=$(losetup --find --show \"$image\")
-            ln -s /sys/devices/virtual/block/${{device#/dev/}} /sys/block/
-            echo $device",
+            image=$(mktemp -p {:?} spare-XXXX.img); truncate -s 2G \"$image\"; losetup --find --show \"$image\"",
             operator.hosts.dir()
         );
         let path = operator.run_ok(host, &script)?.trim().to_owned();
         let open = File::open(&path);
         operator.run_ok(host, &format!("losetup --detach {path}"))?;
         Ok(SpareDisk { path, _open: open? })
+    }
+
+    /// Creates two disks, and hides all other devices from the host's list. Listing opens each device exclusively, which would
+    /// disturb other tests.
+    pub fn only_pair(operator: &mut Operator, host: usize) -> Result<[SpareDisk; 2]> {
+        let disks = [SpareDisk::new(operator, host)?, SpareDisk::new(operator, host)?];
+        operator.run_ok(host, "mount -t tmpfs tmpfs /sys/block")?;
+        for SpareDisk { path, .. } in &disks {
+            operator.run_ok(host, &format!("ln -s /sys/devices/virtual/block/$(basename {path}) /sys/block/"))?;
+        }
+        Ok(disks)
     }
 }
