@@ -1,6 +1,6 @@
 //! Steps the running takeovers on replies, commits and timeouts.
 
-use super::parking::Stop;
+use super::parking::{Stop, absent_members};
 use super::{DelayedTakeover, Running, Sealed, Takeovers, Waiting};
 use crate::context::Context;
 use crate::fences::{self, Fences};
@@ -208,6 +208,7 @@ impl TakeoverHandler<'_> {
             is_leader_confirmed,
         };
         let actions = running.takeover.step(cx.now, &known);
+        running.needs_absent = running.takeover.needs_silent_members().then(|| absent_members(cx, servers, chunk));
         if running.takeover.has_no_replica() && !actions.is_empty() {
             self.log.propose_lost_mark(cx, chunk, true);
         }
@@ -287,7 +288,7 @@ impl TakeoverHandler<'_> {
                     self.finish(chunk, last, FileEnd { ino, epoch, size, mtime, truncate_gen, zeroed: false });
                 }
                 Action::Wait(wait) => {
-                    let stop = Stop::of(cx, self.servers, self.fences, &running.takeover);
+                    let stop = Stop::of(cx, self.servers, self.fences, running);
                     self.takeovers.running.remove(&chunk);
                     self.takeovers.waiting.insert(ino, chunk, wait);
                     self.takeovers.stopped.insert(ino, chunk, stop);

@@ -22,7 +22,7 @@ use queue::TakeoverQueue;
 use replica::takeover::{Retry, Seal, Takeover};
 use stalled::Stalled;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, InodeId, Member, Nanos, ReplicaId, SessionId};
+use types::{ChunkId, CsId, InodeId, Member, Nanos, ReplicaId, SessionId};
 
 /// A takeover in progress.
 struct Running {
@@ -31,6 +31,8 @@ struct Running {
     restarts: u32,
     /// When the newest clean replica replied.
     replied_at: Nanos,
+    /// The absent members, if the last step has found that the others may lack flushed writes. One may have returned since.
+    needs_absent: Option<Vec<CsId>>,
 }
 
 /// A takeover that is scheduled to restart.
@@ -265,7 +267,8 @@ impl Takeovers {
             .with_suspects(accused)
             .with_previous_seal(self.seals.get(&chunk).map(|sealed| sealed.seal))
             .retrying(retry);
-        self.running.insert(chunk, Running { takeover, ino: record.ino, restarts, replied_at: now });
+        self.running
+            .insert(chunk, Running { takeover, ino: record.ino, restarts, replied_at: now, needs_absent: None });
         self.new.push(chunk);
     }
 }

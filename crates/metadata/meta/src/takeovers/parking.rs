@@ -23,8 +23,8 @@ pub(super) struct Stop {
     fences_started: Option<u64>,
     /// Only an unresponsive member can tell whether a fenced session's record arrived in time.
     awaits_witness: bool,
-    /// The number of absent members, if the others may lack flushed writes.
-    needs_absent: Option<usize>,
+    /// See [`Running::needs_absent`].
+    needs_absent: Option<Vec<CsId>>,
     /// The file size according to the clean members. Each of them has all acknowledged writes.
     reported_end: Option<u64>,
     /// The full servers whose old replicas it could not bring up to date.
@@ -32,11 +32,12 @@ pub(super) struct Stop {
 }
 
 impl Stop {
-    pub fn of(cx: &Context, servers: &ChunkServers, fences: &Fences, takeover: &Takeover) -> Stop {
+    pub fn of(cx: &Context, servers: &ChunkServers, fences: &Fences, running: &Running) -> Stop {
+        let takeover = &running.takeover;
         Stop {
             fences_started: (!fences.has_uncommitted()).then(|| fences.started()),
             awaits_witness: takeover.is_waiting_for_witness(),
-            needs_absent: takeover.needs_silent_members().then(|| absent_members(cx, servers, takeover.chunk())),
+            needs_absent: running.needs_absent.clone().filter(|_| takeover.needs_silent_members()),
             reported_end: takeover.reported_end(),
             given_up: given_up(cx, servers, takeover),
         }
@@ -81,10 +82,11 @@ impl Stopped {
     }
 }
 
-/// Counts the members that are dead, and still expected back.
-fn absent_members(cx: &Context, servers: &ChunkServers, chunk: ChunkId) -> usize {
+/// Returns the servers of the members that are dead, and still expected back.
+pub(super) fn absent_members(cx: &Context, servers: &ChunkServers, chunk: ChunkId) -> Vec<CsId> {
     let members = cx.state.chunk(chunk).into_iter().flat_map(|record| record.view.members);
-    members.filter(|member| servers.is_dead(cx, member.cs) && cx.state.admin_state(member.cs).is_in_service()).count()
+    let is_absent = |cs: &CsId| servers.is_dead(cx, *cs) && cx.state.admin_state(*cs).is_in_service();
+    members.map(|member| member.cs).filter(is_absent).collect()
 }
 
 impl Takeovers {
@@ -134,11 +136,11 @@ impl Takeovers {
     /// Whether a takeover of the chunk could not finish now, so that it is not worth a lease.
     pub fn is_futile(&self, cx: &Context, servers: &ChunkServers, chunk: ChunkId) -> bool {
         let stop = self.stopped.stops.get(&chunk);
-        let needs_absent = stop.and_then(|stop| stop.needs_absent);
+        let needs_absent = stop.and_then(|stop| stop.needs_absent.as_ref());
         let given_up = stop.into_iter().flat_map(|stop| &stop.given_up).copied();
         let still_full = Vec::from_iter(given_up.filter(|cs| servers.is_exhausted(cx, *cs)));
         self.waiting.chunks().contains(&chunk)
-            || needs_absent.is_some_and(|count| count == absent_members(cx, servers, chunk))
+            || needs_absent.is_some_and(|absent| *absent == absent_members(cx, servers, chunk))
             || would_stall(cx, servers, chunk, &still_full)
     }
 
@@ -187,9 +189,9 @@ impl Takeovers {
 
     /// Gives up the place of a running takeover that cannot finish with the servers that run now.
     pub(super) fn stop_stalled(&mut self, cx: &Context, servers: &ChunkServers, fences: &Fences, chunk: ChunkId) {
-        let Some(Running { takeover, ino, .. }) = self.running.remove(&chunk) else { return };
-        self.stalled.insert(ino, chunk, takeover.needs_silent_members());
-        self.stopped.insert(ino, chunk, Stop::of(cx, servers, fences, &takeover));
+        let Some(running) = self.running.remove(&chunk) else { return };
+        self.stalled.insert(running.ino, chunk, running.takeover.needs_silent_members());
+        self.stopped.insert(running.ino, chunk, Stop::of(cx, servers, fences, &running));
     }
 
     pub(super) fn remove_stopped(&mut self, chunk: ChunkId) {

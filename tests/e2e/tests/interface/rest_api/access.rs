@@ -165,7 +165,9 @@ fn only_logins_without_a_scope_see_who_has_done_what() -> Result<()> {
     let admin = anonymous.with_token(&token);
     let monitor = anonymous.with_token(c.ok("web token create prometheus --allow monitor")?.trim());
     // The start of a chunk server is logged with a delay, and the request below must be the newest event.
-    wait_until("the chunk server's event", TIMEOUT, || c.ok("event list").is_ok_and(|all| all.contains("has started")))?;
+    wait_until("the chunk server's event", TIMEOUT, || {
+        c.ok("event list").is_ok_and(|all| all.contains("has started"))
+    })?;
     call(&admin, r#"POST users {"name": "private-name", "role": "viewer", "password": "long-password"}"#, 201);
     events_until(&c, "private-name")?;
     for path in ["/", "/status.json", "/api/v1/status", "/api/v1/events", "/api/v1/events?lines=1"] {

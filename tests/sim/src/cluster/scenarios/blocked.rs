@@ -5,6 +5,7 @@ use crate::actor::{AppOp, AppResult, SlotId};
 use crate::catalog::Script;
 use crate::cluster::{ClusterConfig, Sizes};
 use crate::world::S;
+use wire::{MdsToCs, Msg};
 
 /// The first block of the second chunk.
 const SECOND: u32 = Sizes::SMALL.chunk_blocks();
@@ -36,6 +37,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "in-doubt-write-on-an-offline-chunk",
             "a writer loses its lease while a write waits for an offline chunk, and goes on with the other chunks",
             in_doubt_write_on_an_offline_chunk as Script,
+        ),
+        (
+            "read-as-the-last-replica-returns",
+            "a client asks for a file just as the only clean replica of its chunk returns",
+            read_as_the_last_replica_returns as Script,
         ),
     ]
 }
@@ -170,4 +176,22 @@ fn in_doubt_write_on_an_offline_chunk(mutant: Option<&str>) -> Result<(), String
     b.c.start(&b.down);
     b.expect_completed_write()?;
     b.c.driver.finish()
+}
+
+fn read_as_the_last_replica_returns(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
+    let value = c.settled_write(c.clients[0], 1)?;
+    c.driver.flush(c.clients[0], 0)?;
+    let [clean, dead, unclean] = c.three_members()?;
+    c.driver.run_for(S);
+    c.kill(&[clean, dead]);
+    c.power_cycle(&[unclean]);
+    c.driver.run_for(60 * S);
+    let registrations =
+        c.driver.rule_count(move |m| m.to == clean && matches!(m.msg, Msg::MdsToCs(MdsToCs::Registered { .. })));
+    c.start(&[clean]);
+    c.driver.run_until("the registration", 20 * S, |_| registrations.get() > 0)?;
+    expect_value("read of the chunk", c.driver.read(c.clients[1], 0, 1)?, value)?;
+    c.start(&[dead]);
+    c.driver.finish()
 }
