@@ -286,14 +286,17 @@ impl Reporter<'_> {
             }
         }
         let space = self.servers.default_capacity(self.cx);
-        let percent = if space.has_fewer_replicas { 100 } else { space.percent_used() };
+        // A server that has yet to report may have the space that seems to be lacking.
+        let have_all_reported = known.len() == self.servers.len();
+        let is_full = space.has_fewer_replicas && have_all_reported;
+        let percent = if is_full { 100 } else { space.percent_used() };
         match batch.history.open_problem(Topic::Space, "") {
             _ if space.lacks_domains => {}
             None if percent >= NEARLY_FULL_PERCENT => {
-                let total = if space.has_fewer_replicas { space.used } else { space.total };
+                let total = if is_full { space.used } else { space.total };
                 batch.add("", messages::space_low(percent, format_bytes(space.used), format_bytes(total)));
             }
-            Some(_) if percent < USAGE_CLEAR_PERCENT && known.len() == self.servers.len() => {
+            Some(_) if percent < USAGE_CLEAR_PERCENT && have_all_reported => {
                 batch.add("", messages::space_ok(percent));
             }
             _ => {}
