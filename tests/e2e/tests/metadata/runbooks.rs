@@ -307,6 +307,8 @@ fn lost_chunks_are_named_and_their_loss_is_accepted() -> Result<()> {
     fs::File::options().write(true).open(mount.join("dir/stale"))?.write_all_at(&pattern(2, MIB), 0)?;
     c.put("/dir/gone", &pattern(3, MIB))?;
     c.kill("cs2")?;
+    // While the leader takes that server for running, it could begin to resync the old replica, or delete it.
+    c.wait_status("both chunks to be offline", |s| s["report"]["offline"] == 2)?;
     c.start("cs1")?;
     c.wait_status("the offline files", |s| {
         warning(s, "offline-chunks").is_some_and(|w| w.contains("/dir/stale, /dir/gone"))
