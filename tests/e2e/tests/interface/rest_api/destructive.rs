@@ -250,6 +250,13 @@ fn audit_log(c: &ManualCluster, kind: &str) -> Vec<Value> {
     serde_json::Deserializer::from_str(&text).into_iter().map(Result::unwrap).collect()
 }
 
+/// A command does not wait until its record is committed.
+fn wait_for_record(c: &ManualCluster, volume: &str, text: &str) -> Result<()> {
+    let list = format!("event list --audit --volume {volume}");
+    wait_until(text, TIMEOUT, || c.ok(&list).is_ok_and(|records| records.contains(text)))?;
+    Ok(())
+}
+
 fn check_command(c: &ManualCluster, admin: &Client, case: &Case) -> Result<()> {
     let id = c.sh(case.setup)?;
     let command = case.command.replace("$ID", id.trim());
@@ -387,8 +394,7 @@ fn a_question_covers_only_the_object_that_it_has_shown() -> Result<()> {
     c.sh("pstorage volume info a; pstorage volume info old; pstorage web token list | grep '^t '")?;
     let confirmed = c.run("volume delete a --purge --yes")?;
     assert!(confirmed.status.success() && confirmed.stderr.is_empty(), "{}", confirmed.stderr);
-    assert!(c.ok("event list --audit --volume a")?.contains("Delete volume `a` for good: user root"));
-    Ok(())
+    wait_for_record(&c, "a", "Delete volume `a` for good: user root")
 }
 
 #[test]
@@ -415,7 +421,7 @@ fn several_volumes_are_deleted_after_one_question_and_despite_failures() -> Resu
     assert_eq!(names_of(&printed["deleted"]), json!(["a3@s", "a3", "a4"]));
     assert_eq!(names_of(&printed["failed"]), json!(["missing"]));
     assert_eq!(printed["failed"][0]["cause"], "not-found");
-    assert!(c.ok("event list --audit --volume a4")?.contains("Delete volume `a4`: user root"));
+    wait_for_record(&c, "a4", "Delete volume `a4`: user root")?;
     c.refused("volume undelete a4", "volume.keep_deleted=1d")
 }
 
