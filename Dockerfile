@@ -1,6 +1,6 @@
 # Builds the container image from source, for this machine's architecture:
 #
-#   docker build -t localhost/pstorage:0.4.0 .
+#   docker build -t localhost/pstorage:0.5.0 .
 #
 # The image has the same files as that of `cargo xtask image`.
 
