@@ -286,9 +286,10 @@ impl Reporter<'_> {
             }
         }
         let space = self.servers.default_capacity(self.cx);
-        // A server that has yet to report may have the space that seems to be lacking.
-        let have_all_reported = known.len() == self.servers.len();
-        let is_full = space.has_fewer_replicas && have_all_reported;
+        // A server that has yet to report may have the space that seems to be lacking. One that is down never reports.
+        let may_report =
+            |server: &Server| server.reported_at == Nanos::ZERO && now.since(server.last_seen) < REPORT_DELAY;
+        let is_full = space.has_fewer_replicas && !self.servers.iter().any(|(_, server)| may_report(server));
         let percent = if is_full { 100 } else { space.percent_used() };
         match batch.history.open_problem(Topic::Space, "") {
             _ if space.lacks_domains => {}
@@ -296,7 +297,7 @@ impl Reporter<'_> {
                 let total = if is_full { space.used } else { space.total };
                 batch.add("", messages::space_low(percent, format_bytes(space.used), format_bytes(total)));
             }
-            Some(_) if percent < USAGE_CLEAR_PERCENT && have_all_reported => {
+            Some(_) if percent < USAGE_CLEAR_PERCENT && known.len() == self.servers.len() => {
                 batch.add("", messages::space_ok(percent));
             }
             _ => {}
