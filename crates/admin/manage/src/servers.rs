@@ -167,6 +167,7 @@ impl Servers<'_> {
 
     /// Like [`Self::check_stop`], for a caller that keeps the hosts `staying` from stopping although they are in maintenance.
     pub fn check_stop_beside(&self, which: &[&str], staying: &[&str]) -> Result<StopCheck> {
+        self.0.with_link_within(CONNECT_TIMEOUT, registration::wait)?;
         let (name, mut hosts) = (self.0.name()?, self.0.hosts().list()?);
         let servers = hosts.iter_mut().filter(|host| staying.contains(&&*host.name)).flat_map(|host| &mut host.cs);
         for server in servers.filter(|server| server.state == CsState::Maintenance) {

@@ -14,10 +14,11 @@ use std::collections::BTreeSet;
 use terminal::escape;
 use types::{CsId, Layout};
 use wire::jobs::{Job, JobReport};
-use wire::status::{CsReport, CsState};
+use wire::status::{ClusterReport, CsReport, CsState};
 
-/// A new leader takes every chunk server for unresponsive until it registers. Running ones have done that within this time.
-const REGISTRATION_SECONDS: u64 = 20;
+/// A new leader takes every chunk server for unresponsive until it registers. Advice that gives a server up allows far more
+/// time for that than a command that only waits.
+const REGISTRATION_SECONDS: u64 = 4 * ClusterReport::REGISTRATION_SECONDS;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Advice<'a> {

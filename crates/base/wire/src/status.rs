@@ -223,3 +223,13 @@ pub struct ClusterReport {
     /// The I/O load and latency seen by applications, over all clients.
     pub load: Load,
 }
+
+impl ClusterReport {
+    /// The chunk servers that run have registered with a new leader after this many seconds.
+    pub const REGISTRATION_SECONDS: u64 = 5;
+
+    /// Returns true if the leader is so new that a chunk server which it reports as unresponsive may well run.
+    pub fn awaits_registrations(&self) -> bool {
+        self.led < Self::REGISTRATION_SECONDS && self.cs.iter().any(|server| !server.alive)
+    }
+}

@@ -20,8 +20,6 @@ use wire::sites::{SITE_NAME_MAX, WITNESS_ROOM};
 
 /// How long the restarted servers get to report their location.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A new leader has heard from all running servers after this long.
-const REGISTRATION_SECONDS: u64 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Parses the name of a site on the command line.
@@ -172,12 +170,7 @@ pub fn set(
     let started = Instant::now();
     let mut topology = loop {
         match watcher.poll() {
-            Ok(topology)
-                if is_reported(&topology)
-                    && (topology.report.cs.iter().all(|cs| cs.alive) || topology.report.led > REGISTRATION_SECONDS) =>
-            {
-                break topology;
-            }
+            Ok(topology) if is_reported(&topology) && !topology.report.awaits_registrations() => break topology,
             _ if started.elapsed() < REPORT_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
             Ok(_) => bail!(
                 "not all chunk servers of this host have reported the new site; see `pstorage status`, and repeat this command"

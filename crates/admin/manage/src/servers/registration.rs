@@ -6,19 +6,15 @@ use std::time::{Duration, Instant};
 use wire::status::ClusterReport;
 
 /// A server that is down delays a check by at most this long, and only after an election.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(ClusterReport::REGISTRATION_SECONDS);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn wait(link: &mut Link) -> anyhow::Result<()> {
     let started = Instant::now();
-    while is_pending(&*link.status()?) && started.elapsed() < WAIT_MAX {
+    while link.status()?.awaits_registrations() && started.elapsed() < WAIT_MAX {
         link.sleep(POLL_INTERVAL)?;
     }
     Ok(())
-}
-
-fn is_pending(report: &ClusterReport) -> bool {
-    report.led < WAIT_MAX.as_secs() && report.cs.iter().any(|server| !server.alive)
 }
 
 #[cfg(test)]
@@ -32,8 +28,8 @@ mod tests {
             let server = CsReport { alive, ..CsReport::default() };
             ClusterReport { led, cs: vec![server], ..ClusterReport::default() }
         };
-        assert!(is_pending(&report(0, false)));
-        assert!(!is_pending(&report(0, true)));
-        assert!(!is_pending(&report(WAIT_MAX.as_secs(), false)));
+        assert!(report(0, false).awaits_registrations());
+        assert!(!report(0, true).awaits_registrations());
+        assert!(!report(WAIT_MAX.as_secs(), false).awaits_registrations());
     }
 }
