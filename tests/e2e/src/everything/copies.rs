@@ -21,7 +21,7 @@ fn backup_scripts(source: &str) -> [String; 2] {
     ]
 }
 
-/// Starts a backup schedule and the mirrors.
+/// Starts a backup schedule and the mirrors. The peer keeps this package.
 pub fn set_up(site: &Site, package: &Path) -> Result<()> {
     for target in TARGETS {
         let add = format!("echo $PASSWORD | pstorage backup target add {target} $SHARED/{target} -P");

@@ -21,7 +21,7 @@ impl Database {
     pub fn start(site: &Arc<Site>) -> Result<Database> {
         let bin = site.sh(1, "ls -dv /usr/lib/postgresql/*/bin | tail -n 1")?.trim().to_owned();
         let add = format!(
-            "pstorage volume create db --size 256M; pstorage ha add db --volume db:/mnt/db --vip {DATABASE_ADDRESS}/24 -- \
+            "pstorage volume create db --size 256M --access exclusive; pstorage ha add db --volume db:/mnt/db --vip {DATABASE_ADDRESS}/24 -- \
              bash -c \". $SHARED/host.sh; run_postgres {bin}\""
         );
         site.sh(1, &add)?;

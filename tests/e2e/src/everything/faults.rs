@@ -1,6 +1,6 @@
-//! Injects the faults, and undoes them as an operator or the hardware would.
+//! Injects the faults, and ends them as the hardware or the init system would.
 
-use super::layout::HOSTS;
+use super::layout::{HOSTS, SITES};
 use super::operator;
 use super::schedule::Fault;
 use super::site::Site;
@@ -19,12 +19,13 @@ impl Fault {
     pub fn victims(self) -> Vec<usize> {
         match self {
             Fault::KillProcess(_, "mdsd" | "csd") | Fault::FreezeProcess(_, "mdsd" | "csd") => vec![],
-            Fault::Corrupt(_) | Fault::Fill(_) | Fault::Clock(..) => vec![],
+            Fault::Corrupt(..) | Fault::Fill(..) | Fault::Clock(..) => vec![],
             Fault::KillProcess(host, _) | Fault::FreezeProcess(host, _) => vec![host],
             Fault::KillHost(host) | Fault::FreezeHost(host) | Fault::PowerCut(host) | Fault::Isolate(host) => {
                 vec![host]
             }
             Fault::Split(hosts) | Fault::CutLink(hosts) => hosts.into(),
+            Fault::LoseSite(index) | Fault::CutSites(index) => SITES[index].into(),
             Fault::LoseQuorum(_) | Fault::Blackout => HOSTS.collect(),
         }
     }
@@ -39,15 +40,16 @@ impl Fault {
             Fault::Isolate(host) => site.with_hosts(|hosts| hosts.isolate(host)),
             Fault::Split(minority) => change_links(site, minority, Hosts::cut),
             Fault::CutLink([from, to]) => site.with_hosts(|hosts| hosts.cut(from, to)),
-            Fault::Corrupt(host) => corrupt(site, host, rng),
-            Fault::Fill(host) => site.sh(host, "fill_disk").map(drop),
+            Fault::Corrupt(host, disk) => corrupt(site, host, disk, rng),
+            Fault::Fill(host, disk) => site.sh(host, &format!("fill_disk {disk}")).map(drop),
             Fault::Clock(host, offset) => site.sh(host, &format!("jump_clock {offset:+}")).map(drop),
             Fault::LoseQuorum(hosts) => {
                 hosts.into_iter().try_for_each(|host| ensure_found(signal(site, host, "mdsd", Signal::SIGSTOP)?))
             }
-            Fault::Blackout => site.with_hosts(|hosts| {
-                HOSTS.into_iter().try_for_each(|host| hosts.freeze(host))?;
-                HOSTS.into_iter().try_for_each(|host| hosts.power_cut(host))
+            Fault::CutSites(_) => site.with_hosts(|hosts| hosts.set_partition([&SITES[0], &SITES[1]], true)),
+            Fault::LoseSite(_) | Fault::Blackout => site.with_hosts(|hosts| {
+                self.victims().into_iter().try_for_each(|host| hosts.freeze(host))?;
+                self.victims().into_iter().try_for_each(|host| hosts.power_cut(host))
             }),
         }
     }
@@ -56,6 +58,8 @@ impl Fault {
         match self {
             // The agent restarts these.
             Fault::KillProcess(_, "ha-manager" | "iscsi") | Fault::Clock(..) => Ok(()),
+            // `status` says how to start these.
+            Fault::KillProcess(_, "mdsd" | "csd" | "agent") => Ok(()),
             Fault::KillProcess(host, kind) => operator::start(site, host, kind),
             Fault::FreezeProcess(host, kind) => signal(site, host, kind, Signal::SIGCONT).map(drop),
             Fault::KillHost(host) | Fault::PowerCut(host) => operator::boot(site, &[host]),
@@ -63,8 +67,8 @@ impl Fault {
             Fault::Isolate(host) => site.with_hosts(|hosts| hosts.reconnect(host)),
             Fault::Split(minority) => change_links(site, minority, Hosts::heal),
             Fault::CutLink([from, to]) => site.with_hosts(|hosts| hosts.heal(from, to)),
-            Fault::Corrupt(_) => operator::scrub(site),
-            Fault::Fill(host) => site.sh(host, "free_disk").map(drop),
+            Fault::Corrupt(..) => operator::scrub(site),
+            Fault::Fill(host, disk) => site.sh(host, &format!("free_disk {disk}")).map(drop),
             Fault::LoseQuorum(hosts) => {
                 // The leader's lease has expired by now.
                 if status::is_healthy(site) {
@@ -72,7 +76,8 @@ impl Fault {
                 }
                 hosts.into_iter().try_for_each(|host| signal(site, host, "mdsd", Signal::SIGCONT).map(drop))
             }
-            Fault::Blackout => operator::boot(site, &Vec::from_iter(HOSTS)),
+            Fault::CutSites(_) => site.with_hosts(|hosts| hosts.set_partition([&SITES[0], &SITES[1]], false)),
+            Fault::LoseSite(_) | Fault::Blackout => operator::boot(site, &self.victims()),
         }
     }
 }
@@ -95,8 +100,8 @@ fn change_links(site: &Site, minority: [usize; 2], change: fn(&mut Hosts, usize,
 }
 
 /// Flips a bit in some of the blocks of a running chunk server.
-fn corrupt(site: &Site, host: usize, rng: &Rng) -> Result<()> {
-    let store = Store::load(&site.host_dir(host).join("disk/cs/store"))?;
+fn corrupt(site: &Site, host: usize, disk: usize, rng: &Rng) -> Result<()> {
+    let store = Store::load(&site.host_dir(host).join(format!("data{disk}/disk/cs/store")))?;
     for _ in 0..CORRUPT_BLOCKS.min(store.blocks().len()) {
         let block = &store.blocks()[rng.below(store.blocks().len() as u64) as usize];
         flip(&store.path(&block.file), block.offset + rng.below(4096), rng)?;

@@ -1,12 +1,11 @@
-//! Changes files through one mount, and reads them through another. After the upgrade, their directory has snapshots and quotas.
+//! Changes files through one mount, and reads them through another. Their directory has snapshots and quotas.
 
-use super::layout::MOUNT_HOSTS;
+use super::layout::{ENCODING, MOUNT_HOSTS};
 use super::site::Site;
-use super::workload::{Shared, Workload};
+use super::workload::Workload;
 use anyhow::{Result, ensure};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 use testkit::rng::Rng;
 
@@ -18,7 +17,6 @@ const STEPS_PER_OVERWRITE: u64 = 16;
 /// All instances use one directory, and append to one journal.
 pub struct Files {
     site: Arc<Site>,
-    shared: Shared,
     name: &'static str,
     rng: Rng,
     steps: u64,
@@ -27,22 +25,23 @@ pub struct Files {
     attempts: u64,
     /// The lines whose appends have completed.
     lines: Vec<String>,
-    is_upgraded: bool,
     /// The name of its snapshot of the directory, and the small files that it had then.
     snapshot: Option<(String, Vec<(String, u64)>)>,
 }
 
 impl Files {
-    pub fn start(site: &Arc<Site>, shared: &Shared, name: &'static str, rng: Rng) -> Result<Files> {
+    pub fn start(site: &Arc<Site>, name: &'static str, rng: Rng) -> Result<Files> {
         // The copy outside the cluster receives the same writes.
         let create = format!(
             "head -c {LARGE_SIZE} /dev/urandom >{name}.large; mkdir -p $MOUNT/files
-            dd if={name}.large of=$MOUNT/files/{name}.large bs=1M conv=fsync; sync $MOUNT/files"
+            dd if={name}.large of=$MOUNT/files/{name}.large bs=1M conv=fsync; sync $MOUNT/files
+            pstorage attr set --yes $MOUNT/files/{name}.large encoding={ENCODING} encode-after=20s
+            pstorage attr set --user 0 $MOUNT/files quota-bytes=1G quota-files=1000"
         );
         site.sh(MOUNT_HOSTS[0], &create)?;
         site.monitor.add_probe(name, true);
-        let (site, shared, files, lines) = (site.clone(), shared.clone(), VecDeque::new(), Vec::new());
-        Ok(Files { site, shared, name, rng, steps: 0, files, attempts: 0, lines, is_upgraded: false, snapshot: None })
+        let (site, files, lines) = (site.clone(), VecDeque::new(), Vec::new());
+        Ok(Files { site, name, rng, steps: 0, files, attempts: 0, lines, snapshot: None })
     }
 
     /// Repeats a script in the directory on any mount until it succeeds. It gets a unique `$ATTEMPT`, and no two
@@ -121,16 +120,11 @@ impl Workload for Files {
         self.lines.push(line.trim().into());
         self.files.push_back((file, size));
         self.verify_small(self.rng.below(self.files.len() as u64) as usize)?;
-        if !self.is_upgraded && self.shared.is_upgraded.load(SeqCst) {
-            self.is_upgraded = true;
-            self.run(&format!("pstorage set-attr {name}.large encoding=4+2 encode-after=20s"))?;
-            self.run("pstorage attr set --user 0 . quota-bytes=1G quota-files=1000")?;
-        }
         match self.steps % STEPS_PER_OVERWRITE {
             0 => self.overwrite_large(),
             phase if phase == STEPS_PER_OVERWRITE / 2 => self.verify_large(),
             // Each snapshot lives through one overwrite.
-            3 if self.is_upgraded => self.remove_snapshot().and_then(|()| self.take_snapshot()),
+            3 => self.remove_snapshot().and_then(|()| self.take_snapshot()),
             _ => Ok(()),
         }
     }

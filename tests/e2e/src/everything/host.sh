@@ -1,5 +1,5 @@
 # Bash functions for a host of the `everything` test. $SHARED is a directory that all hosts see, and $HOST is this host's
-# part of it. $SERVICES lists the services that the host runs.
+# part of it. $SERVICES lists the services that the host runs. It has $DISK_COUNT disks for chunk servers, and is in $ROOM.
 set -Eeuo pipefail
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin PSTORAGE_FIND_BY=list PSTORAGE_NO_WATCHDOG=1
@@ -28,16 +28,32 @@ install_package() {
 	dpkg --force-unsafe-io --no-triggers -i "$1"
 }
 
-# Takes the options of `make-mds` that create a cluster, or none to join it.
+# Takes the options of `mds create` that create a cluster, or none to join it.
 set_up() {
+	configure
+	[ $# -gt 0 ] || log_in
+	[[ $SERVICES != *mdsd* ]] || add_metadata_server "$@"
+	add_disks
+}
+
+configure() {
 	mkdir -p /etc/pstorage/clusters/soak
 	echo "$METADATA_SERVERS" >/etc/pstorage/clusters/soak/bs.list
-	[ $# -gt 0 ] || echo "$PASSWORD" | pstorage -c soak auth-node -P
-	if [[ $SERVICES = *mdsd* ]]; then
-		echo "$PASSWORD" | pstorage -c soak make-mds -a "$ADDRESS" -r "$HOST/disk/mds" "$@"
-		start mdsd
-	fi
-	pstorage -c soak make-cs -r "$HOST/disk/cs" --journal 72 --segment 32 --ring 8 --cache 16
+	echo "$ROOM.1.1" >/etc/pstorage/location
+}
+
+log_in() { echo "$PASSWORD" | pstorage -c soak auth login -P; }
+
+add_metadata_server() {
+	echo "$PASSWORD" | pstorage -c soak mds create -a "$ADDRESS" -r "$HOST/disk/mds" "$@"
+	start mdsd
+}
+
+add_disks() {
+	local disk
+	for disk in $(seq "$DISK_COUNT"); do
+		pstorage -c soak cs create -r "$HOST/data$disk/disk/cs" --journal 72 --segment 8 --ring 8 --cache 16
+	done
 }
 
 # Creates a second cluster on this host alone, which receives the mirrors.
@@ -58,7 +74,7 @@ set_clock() {
 
 jump_clock() {
 	set_clock "$1"
-	grep -q libfaketime "/proc/$(pgrep -f '^[^ ]*pstorage csd')/maps"
+	grep -q libfaketime "/proc/$(pgrep -o -f '^[^ ]*pstorage (csd|mdsd)')/maps"
 	local error=$(($(with_clock date +%s) - $(date +%s) - $1))
 	[ ${error#-} -lt 60 ]
 }
@@ -106,16 +122,17 @@ restart() {
 	done
 }
 
-# The file is behind the file system that simulates power cuts, which would keep its space until the next sync.
+# Takes the number of a disk. The file is behind the file system that simulates power cuts, which would keep its space until the
+# next sync.
 fill_disk() {
-	local size
+	local size filler=$HOST/data$1/backing/filler
 	for size in 64M 1M 4K; do
-		while fallocate -o "$(stat -c %s "$HOST/backing/filler" || echo 0)" -l $size "$HOST/backing/filler"; do :; done
+		while fallocate -o "$(stat -c %s "$filler" || echo 0)" -l $size "$filler"; do :; done
 	done
-	[ "$(df --output=avail "$HOST/disk" | tail -n 1)" -lt 1024 ]
+	[ "$(df --output=avail "$HOST/data$1/disk" | tail -n 1)" -lt 1024 ]
 }
 
-free_disk() { rm "$HOST/backing/filler"; }
+free_disk() { rm "$HOST/data$1/backing/filler"; }
 
 # The command of the HA service.
 run_postgres() {
@@ -147,3 +164,5 @@ is_gone() {
 	if [[ $1 = *@* ]]; then list=$(pstorage volume snapshots "${1%@*}" --json); else list=$(pstorage volume list --json); fi || return
 	[[ $list != *\"${1#*@}\"* ]]
 }
+
+was_purged_for_space() { pstorage event list | grep "deleted volume $1 was" | tail -n 1 | grep 'purged early'; }

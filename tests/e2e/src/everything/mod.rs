@@ -1,10 +1,13 @@
-//! Seven hosts run the packaged services with PostgreSQL under HA, volumes over NBD and iSCSI, snapshots, erasure coding,
-//! mounts, a share, backups and a mirror, while one fault follows another. The cluster must tolerate each, so a lost write, a
-//! wrong byte, a long outage or an error on an unaffected host is a failure.
+//! Two sites with three hosts each and a witness run the packaged services. They have PostgreSQL under HA, volumes over NBD and
+//! iSCSI, snapshots, erasure coding, mounts, a share, backups and a mirror. Their disks are unequal, and more than 70 % full.
+//! One fault follows another, and only the advice of `status` repairs the cluster. The cluster must tolerate each fault, so a lost
+//! write, a wrong byte, a long outage or an error on an unaffected host is a failure.
 //!
 //! The parts for `--only` are the [kinds of faults](schedule::KINDS), and the steps that happen once: `upgrade`,
 //! `replace` and `blackout`.
 
+mod adviser;
+mod ballast;
 mod copies;
 mod database;
 mod faults;
@@ -22,9 +25,11 @@ mod volumes;
 mod workload;
 
 use crate::operations::debian_package::build_package;
+use adviser::Adviser;
 use anyhow::{Context, Result, ensure};
-use layout::{HOSTS, REPLACED_HOST};
-use schedule::{Fault, KINDS, Schedule};
+use ballast::Ballast;
+use layout::{HOSTS, REPLACED_HOST, host_named};
+use schedule::{Fault, KINDS, Roles, Schedule};
 use site::Site;
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +79,7 @@ pub fn run(a: &Arguments) -> Result<String> {
 /// Keeps what the logs do not show. The cluster may not respond.
 fn save_state(site: &Site) {
     let script = "for command in status 'status --json' 'ha status' 'node list' 'iscsi list' 'csnap status' 'volume list' \
-                  get-event; do timeout 20 pstorage $command || true; done &>state.txt";
+                  'disk list' 'site list' jobs get-event; do timeout 20 pstorage $command || true; done &>state.txt";
     _ = site.run(site.pick(HOSTS), script);
 }
 
@@ -90,6 +95,7 @@ fn report_panics(site: &Site) {
 struct Soak {
     site: Arc<Site>,
     workloads: Workloads,
+    ballast: Ballast,
     rng: Rng,
     faults: usize,
 }
@@ -103,11 +109,18 @@ impl Soak {
         workloads.spawn(database::Database::start(site)?);
         workloads.spawn(volumes::Volumes::start(site, &shared, a.seed)?);
         for (index, name) in (1..).zip(["files-a", "files-b"]) {
-            workloads.spawn(files::Files::start(site, &shared, name, Rng::from_parts(&[a.seed, index]))?);
+            workloads.spawn(files::Files::start(site, name, Rng::from_parts(&[a.seed, index]))?);
         }
         workloads.spawn(status::StatusPoller(site.clone()));
-        let soak = Soak { site: site.clone(), workloads, rng: Rng::from_parts(&[a.seed, 0]), faults: 0 };
-        soak.wait_for_recovery().map(|()| soak)
+        copies::set_up(site, package)?;
+        shared.has_copies.store(true, SeqCst);
+        workloads.spawn(share::Share::start(site)?);
+        let (ballast, rng) = (Ballast::default(), Rng::from_parts(&[a.seed, 0]));
+        let mut soak = Soak { site: site.clone(), workloads, ballast, rng, faults: 0 };
+        soak.wait_for_recovery()?;
+        soak.ballast.adjust(site)?;
+        site.monitor.log("the cluster is filled");
+        Ok(soak)
     }
 
     fn run(mut self, a: &Arguments, package: &Path) -> Result<String> {
@@ -116,10 +129,7 @@ impl Soak {
         if a.is_selected("upgrade") {
             self.upgrade(package)?;
         }
-        operator::finalize(&site)?;
-        copies::set_up(&site, package)?;
-        self.workloads.spawn(share::Share::start(&site)?);
-        self.workloads.shared.is_upgraded.store(true, SeqCst);
+        operator::clear_warnings(&site, &["upgrade finalize"])?;
         self.wait_for_recovery()?;
 
         let mut schedule = Schedule::new(a.seed, KINDS.into_iter().filter(|kind| a.is_selected(kind)).collect());
@@ -134,7 +144,7 @@ impl Soak {
             } else if has_blackout && started.elapsed() > length / 3 {
                 has_blackout = false;
                 self.black_out()?;
-            } else if let Some((fault, seconds)) = schedule.next(self.database_host()?, is_second_half) {
+            } else if let Some((fault, seconds)) = schedule.next(self.roles()?, is_second_half) {
                 self.inject(fault, seconds)?;
             } else {
                 self.wait_for_recovery()?;
@@ -145,12 +155,15 @@ impl Soak {
         }
 
         site.monitor.log("the final checks begin");
+        operator::clear_warnings(&site, &[])?;
+        self.ballast.adjust(&site)?;
         let (seconds, faults, processes) = (started.elapsed().as_secs(), self.faults, usage.check(&site));
         let figures = site.monitor.remove_probes();
         site.monitor.log(&figures);
         self.workloads.finish()?;
         copies::check_and_remove(&site)?;
         operator::scrub(&site)?;
+        let space = self.ballast.finish(&site)?;
         leaks::check_space(&site)?;
         leaks::check_processes(&site)?;
         let usage = match processes {
@@ -158,10 +171,11 @@ impl Soak {
             0 => "the run was too short to check memory and descriptors".into(),
             _ => format!("memory and descriptors of {processes} processes were flat"),
         };
-        Ok(format!("{faults} faults in {seconds} s; {usage}; {figures}"))
+        Ok(format!("{faults} faults in {seconds} s; {space}; {usage}; {figures}"))
     }
 
-    /// Upgrades one host after another. Two hosts fail while the releases are mixed.
+    /// Upgrades one host after another. Two hosts fail while the releases are mixed, one for so long that its data is
+    /// re-replicated.
     fn upgrade(&mut self, package: &Path) -> Result<()> {
         let (site, mut left) = (self.site.clone(), Vec::from_iter(HOSTS));
         while !left.is_empty() {
@@ -169,7 +183,7 @@ impl Soak {
             self.disturb(&format!("host{host} is upgraded"), &[host], || operator::upgrade(&site, host, package))?;
             match left[..] {
                 [_, _, _, _] => self.inject(Fault::PowerCut(host), 8)?,
-                [old, _] => self.inject(Fault::PowerCut(old), 8)?,
+                [old, _] => self.inject(Fault::PowerCut(old), 45)?,
                 _ => {}
             }
         }
@@ -185,17 +199,23 @@ impl Soak {
         Ok(())
     }
 
-    fn database_host(&self) -> Result<usize> {
-        self.site.retry("PostgreSQL to run", || {
-            let ha = self.site.json(1, "ha status")?;
-            let database =
-                status::items(&ha["resources"]).find(|resource| resource["name"] == "db").context("it is gone")?;
-            HOSTS.into_iter().find(|host| database["node"] == format!("host{host}")).context("it has no host")
+    fn roles(&self) -> Result<Roles> {
+        self.site.retry("PostgreSQL and a leader to run", || {
+            let (ha, hosts) = (self.site.json(1, "ha status")?, self.site.json(1, "host list")?);
+            let database = status::items(&ha["resources"]).find(|resource| resource["name"] == "db");
+            let is_leader = |server: &serde_json::Value| server["state"] == "leader";
+            let leader =
+                status::items(&hosts["hosts"]).find(|host| status::items(&host["metadata_servers"]).any(is_leader));
+            Ok(Roles {
+                database: database.and_then(|db| host_named(db["node"].as_str()?)).context("PostgreSQL has no host")?,
+                leader: leader.and_then(|host| host_named(host["name"].as_str()?)).context("no host has the leader")?,
+            })
         })
     }
 
     fn inject(&mut self, fault: Fault, seconds: u64) -> Result<()> {
         self.faults += 1;
+        self.ballast.adjust(&self.site)?;
         let site = &self.site;
         self.disturb(&format!("{fault:?} for {seconds} s"), &fault.victims(), || {
             fault.inject(site, &self.rng)?;
@@ -222,11 +242,13 @@ impl Soak {
     /// Waits until each workload has made progress, and the cluster tolerates the next fault.
     fn wait_for_recovery(&self) -> Result<()> {
         let (site, since) = (&self.site, Instant::now());
+        let mut adviser = Adviser::default();
         site.retry("the workloads", || {
+            adviser.follow(site)?;
             let waiting = site.monitor.waiting_since(since);
             ensure!(waiting.is_empty(), "{waiting:?} make no progress");
             Ok(())
         })?;
-        site.retry("the recovery", || status::ensure_recovered(site))
+        site.retry("the recovery", || adviser.follow(site).and_then(|_| status::ensure_recovered(site)))
     }
 }

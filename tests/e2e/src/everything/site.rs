@@ -1,6 +1,6 @@
 //! The hosts, as the threads of the test share them.
 
-use super::layout::{METADATA_HOSTS, PEER_HOST, services};
+use super::layout::{DISKS_MIB, METADATA_HOSTS, PEER_HOST, disk_count, room, services};
 use super::monitor::Monitor;
 use anyhow::{Context, Result, ensure};
 use nix::unistd::Pid;
@@ -13,6 +13,7 @@ use testkit::hosts::{HostOptions, Hosts, PASSWORD, address};
 use testkit::product::{self, CommandOutput};
 use testkit::rng::Rng;
 
+/// The size of the system disk, which has the metadata server.
 const DISK_MIB: u64 = 2048;
 /// Guards against hangs. A command may wait for the longest fault and the recovery from it.
 pub const TIMEOUT: Duration = Duration::from_secs(300);
@@ -38,7 +39,7 @@ impl Site {
     pub fn new(dir: &Path, seed: u64) -> Result<Site> {
         std::fs::write(dir.join("host.sh"), include_str!("host.sh"))?;
         let disk = forgetfs::Options { seed, ..forgetfs::Options::default() };
-        let options = HostOptions { power_loss: Some(disk), disk_mib: Some(DISK_MIB) };
+        let options = HostOptions { power_loss: Some(disk), disk_mib: Some(DISK_MIB), data_disks_mib: &DISKS_MIB };
         let hosts = Mutex::new(Some(Hosts::new(&dir.join("hosts"), PEER_HOST, &options)?));
         Ok(Site { hosts, dir: dir.into(), monitor: Monitor::new(), rng: Rng::seeded(seed) })
     }
@@ -62,6 +63,7 @@ impl Site {
         let mut command = self.with_hosts(|hosts| hosts.host(host).command("bash"))?;
         command.args(["-c", &format!(". ./host.sh\n{script}")]).current_dir(&self.dir);
         command.env("SHARED", &self.dir).env("HOST", self.host_dir(host)).env("SERVICES", services(host).join(" "));
+        command.env("ROOM", room(host)).env("DISK_COUNT", disk_count(host).to_string());
         command.env("ADDRESS", address(host).to_string()).env("PASSWORD", PASSWORD);
         command.env("METADATA_SERVERS", METADATA_HOSTS.map(|host| format!("{}:2510", address(host))).join(" "));
         product::run(command, script, &self.dir, TIMEOUT)

@@ -1,6 +1,6 @@
 //! Reads the state of the cluster as an operator does.
 
-use super::layout::{HOSTS, ISCSI_HOSTS, METADATA_HOSTS};
+use super::layout::{HOSTS, ISCSI_HOSTS, METADATA_HOSTS, STORAGE_HOSTS, disk_count};
 use super::site::Site;
 use super::workload::Workload;
 use anyhow::{Result, ensure};
@@ -43,7 +43,9 @@ pub fn ensure_redundant(site: &Site) -> Result<Value> {
     let (report, stripes) = (&status["report"], &status["erasure_coding"]["stripes"]);
     let voters = items(&report["mds"]).filter(|server| server["voter"] == true && server["alive"] == true).count();
     let active = items(&report["cs"]).filter(|server| server["state"] == "active").count();
-    let is_complete = voters == METADATA_HOSTS.len() && active == HOSTS.count() && total(&status, "/unclean") == 0;
+    let is_complete = voters == METADATA_HOSTS.len()
+        && active == HOSTS.map(disk_count).sum::<usize>()
+        && total(&status, "/unclean") == 0;
     let are_stripes_whole = ["standby", "degraded", "urgent"].iter().all(|key| stripes[key].as_u64().unwrap_or(0) == 0);
     ensure!(
         status["healthy"] == true && is_complete && are_stripes_whole,
@@ -56,10 +58,12 @@ pub fn ensure_redundant(site: &Site) -> Result<Value> {
 /// Fails unless the cluster tolerates the next fault.
 pub fn ensure_recovered(site: &Site) -> Result<()> {
     ensure_redundant(site)?;
+    let status = site.run(site.pick(HOSTS), "exec pstorage status")?.stdout;
+    ensure!(status.matches("is up; its loss is survived").count() == 2, "`status` shows {status}");
     let ha = site.json(site.pick(HOSTS), "ha status")?;
     let online = items(&ha["nodes"]).filter(|node| node["state"] == "online").count();
     let are_running = items(&ha["resources"]).all(|own| own["state"] == "running" && own["settled"] == true);
-    ensure!(online == HOSTS.count() && are_running, "`ha status` shows {ha}");
+    ensure!(online == STORAGE_HOSTS.count() && are_running, "`ha status` shows {ha}");
     let targets = site.sh(site.pick(HOSTS), "pstorage iscsi list")?;
     let has_gateway = |host| site.processes(host).is_ok_and(|all| all.iter().any(|process| process.kind == "iscsi"));
     ensure!(!targets.contains("DOWN") && ISCSI_HOSTS.into_iter().all(has_gateway), "`iscsi list` shows {targets}");

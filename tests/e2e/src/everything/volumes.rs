@@ -1,9 +1,9 @@
-//! Verifying writers on volumes, whose snapshots are sent to copies, cloned, encoded and deleted. After the upgrade, the
-//! volumes are also backed up and mirrored.
+//! Verifying writers on volumes, whose snapshots are sent to copies, cloned, encoded and deleted. The volumes are also
+//! backed up and mirrored.
 
 use super::copies;
 use super::initiator::{INITIATOR, Initiator, Route, TARGET};
-use super::layout::{HOSTS, ISCSI_HOSTS, NBD_HOSTS};
+use super::layout::{ENCODING, HOSTS, ISCSI_HOSTS, NBD_HOSTS};
 use super::site::Site;
 use super::workload::{Shared, Workload};
 use anyhow::{Result, bail};
@@ -18,8 +18,6 @@ const SIZE: usize = 12 << 20;
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
 const KEPT_SNAPSHOTS: usize = 2;
 const PROBE: &str = "snapshots";
-/// The options of an encoded volume.
-const ENCODING: &str = "--encoding 4+2 --encode-after 30s";
 
 /// The snapshots of the first volume use csnap.
 const VOLUMES: [(&str, Route); 3] =
@@ -105,17 +103,20 @@ impl Volume {
     }
 
     /// Encodes the volume under its writer, and reads a clone of the oldest snapshot.
-    fn encode_and_clone(&mut self, site: &Site, is_upgraded: bool) -> Result<()> {
+    fn encode_and_clone(&mut self, site: &Site) -> Result<()> {
         let (name, Some((snapshot, expected))) = (self.name, self.snapshots.front_mut()) else { return Ok(()) };
-        run(site, &format!("for own in {name} {name}-copy; do pstorage volume set $own {ENCODING}; done"))?;
+        run(
+            site,
+            &format!(
+                "for own in {name} {name}-copy; do pstorage volume set $own --encoding {ENCODING} --encode-after 30s --yes; done"
+            ),
+        )?;
         run(site, &format!("pstorage encode -q --volume {name} --now"))?;
         run(site, &format!("pstorage volume info clone || pstorage volume clone {name}@{snapshot} clone"))?;
-        if !is_upgraded {
-            verify(site, "clone", expected)?;
-            return run(site, "pstorage volume delete clone || is_gone clone");
-        }
         run(site, "pstorage volume delete clone || is_gone clone")?;
-        run(site, "pstorage volume info clone || pstorage volume undelete clone")?;
+        // A deleted volume gives way once one of its disks is nearly full.
+        let replace = format!("was_purged_for_space clone && pstorage volume clone {name}@{snapshot} clone");
+        run(site, &format!("pstorage volume info clone || pstorage volume undelete clone || {{ {replace}; }}"))?;
         verify(site, "clone", expected)?;
         run(site, "pstorage volume delete clone --purge || is_gone clone")
     }
@@ -131,15 +132,15 @@ impl Workload for Volumes {
             }
         }
         self.rounds += 1;
-        let is_upgraded = self.shared.is_upgraded.load(SeqCst);
+        let has_copies = self.shared.has_copies.load(SeqCst);
         let volume = &mut self.volumes[self.rounds % VOLUMES.len()];
         volume.send_snapshot(&self.site, format!("s{}", self.rounds))?;
         if volume.name == VOLUMES[0].0 {
             return Ok(());
         }
         match &volume.writer {
-            _ if self.rounds.is_multiple_of(2) => volume.encode_and_clone(&self.site, is_upgraded),
-            Some(writer) if is_upgraded => copies::verify(&self.site, volume.name, writer),
+            _ if self.rounds.is_multiple_of(2) => volume.encode_and_clone(&self.site),
+            Some(writer) if has_copies => copies::verify(&self.site, volume.name, writer),
             _ => Ok(()),
         }
     }

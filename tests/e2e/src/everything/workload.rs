@@ -10,8 +10,8 @@ use std::time::Duration;
 /// What the workloads learn from the main thread.
 #[derive(Clone, Default)]
 pub struct Shared {
-    /// The upgrade is finalized, and the backups and the mirror are set up.
-    pub is_upgraded: Arc<AtomicBool>,
+    /// The backups and the mirrors are set up.
+    pub has_copies: Arc<AtomicBool>,
     /// All hosts are about to lose their power, so only durable writes may count as completed.
     pub is_synchronous: Arc<AtomicBool>,
     is_stopping: Arc<AtomicBool>,

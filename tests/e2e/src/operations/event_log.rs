@@ -29,7 +29,11 @@ pub fn run(a: &Arguments) -> Result<String> {
     a.validate_parts(&[])?;
     testkit::tools::require_program("setfattr", "attr")?;
     let work_dir = WorkDir::create(a)?;
-    let make = HostOptions { power_loss: Some(Options { threads: 4, ..Options::default() }), disk_mib: Some(DISK_MIB) };
+    let make = HostOptions {
+        power_loss: Some(Options { threads: 4, ..Options::default() }),
+        disk_mib: Some(DISK_MIB),
+        ..HostOptions::default()
+    };
     let mut fx =
         Fixture { o: Operator::new(work_dir.dir(), CLIENT_HOST, &make)?, before: 0, provoked: BTreeSet::new() };
     // The sockets stay unread for minutes, which shows that a hung syslog daemon blocks nothing.

@@ -1,6 +1,7 @@
 //! Tests of installation, administration, monitoring and security.
 
 pub mod admin_commands;
+pub mod advice;
 pub mod alerts;
 pub mod debian_package;
 pub mod discovery;

@@ -1,11 +1,11 @@
 //! One simulated host: its disk, its configuration, and the processes that currently run on it.
 
-use super::image::Image;
+use super::disk::Disk;
 use super::init::HostIdentity;
 use super::namespaces::Namespaces;
 use super::shell::Shell;
 use super::slow_link::{self, SlowLink};
-use crate::forgetfs::{DiskFaults, ForgetFs, Options};
+use crate::forgetfs::{DiskFaults, Options};
 use crate::isolated_host::new_boot_id;
 use crate::process::Process;
 use crate::product::{self, CommandOutput};
@@ -23,6 +23,8 @@ pub struct HostOptions {
     pub power_loss: Option<Options>,
     /// The size of each disk in MiB. With `None`, hosts share the machine's free space.
     pub disk_mib: Option<u64>,
+    /// The sizes of further disks of the first hosts. A host's first one is `data1/disk` in its directory.
+    pub data_disks_mib: &'static [&'static [u64]],
 }
 
 /// A simulated host.
@@ -35,29 +37,30 @@ pub struct Host {
     /// Declared before the namespaces and the disk, so that they are dropped first.
     processes: Vec<Process>,
     namespaces: Option<Namespaces>,
-    disk: Option<ForgetFs>,
-    _image: Option<Image>,
+    disk: Disk,
+    data_disks: Vec<Disk>,
 }
 
 impl Host {
     /// Creates the directories and disk of a host, without starting it.
     pub(super) fn new(number: usize, tool: &Path, dir: &Path, host_options: &HostOptions) -> Result<Host> {
         let dir = dir.join(format!("host{number}"));
-        for directory in ["disk", "etc", "logs"] {
+        for directory in ["etc", "logs"] {
             std::fs::create_dir_all(dir.join(directory))?;
         }
         // The bind mount of each host's configuration needs an existing target.
         std::fs::create_dir_all(CONFIG_DIR).with_context(|| format!("failed to create `{CONFIG_DIR}`"))?;
-        let backing = dir.join(if host_options.power_loss.is_some() { "backing" } else { "disk" });
-        std::fs::create_dir_all(&backing)?;
-        let image = host_options.disk_mib.map(|mib| Image::mount(&dir.join("image"), mib, &backing)).transpose()?;
-        let disk = match &host_options.power_loss {
-            None => None,
-            Some(o) => {
-                let options = Options { seed: o.seed.wrapping_mul(31).wrapping_add(number as u64), ..*o };
-                Some(ForgetFs::mount(&backing, &dir.join("disk"), &options)?)
-            }
+        let create_disk = |dir: &Path, mib: Option<u64>, index: u64| {
+            let seed = |options: &Options| options.seed.wrapping_mul(31).wrapping_add(number as u64 + (index << 32));
+            let power_loss = host_options.power_loss.map(|options| Options { seed: seed(&options), ..options });
+            Disk::create(dir, mib, power_loss.as_ref())
         };
+        let disk = create_disk(&dir, host_options.disk_mib, 0)?;
+        let sizes = host_options.data_disks_mib.get(number - 1).copied().unwrap_or_default();
+        let data_disks = (1..)
+            .zip(sizes)
+            .map(|(index, mib)| create_disk(&dir.join(format!("data{index}")), Some(*mib), index))
+            .collect::<Result<_>>()?;
         let (tool, boot_id) = (tool.to_path_buf(), new_boot_id());
         Ok(Host {
             number,
@@ -68,7 +71,7 @@ impl Host {
             processes: Vec::new(),
             namespaces: None,
             disk,
-            _image: image,
+            data_disks,
         })
     }
     /// Returns the host name.
@@ -86,6 +89,7 @@ impl Host {
     /// Injects faults into the host's disk, which must be a forgetfs.
     pub fn set_disk_faults(&self, a: DiskFaults) -> Result<()> {
         self.disk
+            .forgetfs
             .as_ref()
             .with_context(|| format!("cannot inject faults: the disk of {} is not a forgetfs", self.name()))?
             .set_faults(a);
@@ -124,10 +128,8 @@ impl Host {
     }
     pub(super) fn power_cut(&mut self) -> Result<()> {
         self.kill()?;
-        if let Some(d) = &self.disk {
-            d.power_cut()?;
-            d.power_on();
-        }
+        self.disk.power_cut()?;
+        self.data_disks.iter().try_for_each(Disk::power_cut)?;
         self.boot_id = new_boot_id();
         Ok(())
     }

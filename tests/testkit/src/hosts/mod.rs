@@ -12,6 +12,7 @@
 
 mod cleanup;
 mod cluster;
+mod disk;
 pub mod dns;
 mod fio;
 mod host;

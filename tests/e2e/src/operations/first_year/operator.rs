@@ -3,6 +3,7 @@
 //! The operator knows only what can be seen in the server room: which hosts are on, which are new, and which disks are empty.
 
 use super::hosts::{Host, TIMEOUT};
+use crate::operations::advice::{codes, commands, has_words, is_applicable, warnings};
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,22 +12,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The operator ignores a command until `status` has printed it for this long in total, and waits as long after running one. The
 /// warnings of a server that is on the verge of being full come and go.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Commands that `status` offers on a condition, such as "if the host is lost". Each event lists those whose condition holds.
-const CONDITIONAL: [&str; 13] = [
-    "cs remove",
-    "disk add",
-    "disk remove",
-    "disk replace",
-    "host remove",
-    "key revoke",
-    "mds remove",
-    "metadata accept-loss",
-    "metadata continue",
-    "metadata recover",
-    "node remove",
-    "token create",
-    "upgrade finalize",
-];
 
 /// The output of `pstorage status`.
 pub struct Status {
@@ -48,33 +33,6 @@ impl Status {
     }
 }
 
-fn warnings(status: &str) -> Vec<String> {
-    let Some((_, rest)) = status.split_once("  next:") else { return Vec::new() };
-    let mut all: Vec<String> = Vec::new();
-    for line in rest.lines().take_while(|line| line.starts_with("    ")).map(str::trim) {
-        match all.last_mut() {
-            _ if line.starts_with('[') => all.push(line.into()),
-            Some(last) => *last += &format!(" {line}"),
-            None => {}
-        }
-    }
-    all
-}
-
-/// Returns each command, and the host if the text continues with "on HOST".
-fn commands(warning: &str) -> Vec<(&str, Option<&str>)> {
-    let parts = Vec::from_iter(warning.split('`').skip(1));
-    let is_command = |text: &str| ["pstorage ", "service ", "systemctl "].iter().any(|start| text.starts_with(start));
-    let found = parts.as_chunks().0.iter().filter(|[text, _]| is_command(text));
-    found
-        .map(|[text, rest]| (*text, rest.strip_prefix(" on ").and_then(|on| on.split([' ', ',', '.']).next())))
-        .collect()
-}
-
-fn has_words(text: &str, words: &str) -> bool {
-    format!(" {text} ").contains(&format!(" {words} "))
-}
-
 /// A command, and the index of the host on which it is to run.
 type Step = (usize, String);
 
@@ -88,7 +46,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Follows `status` until `is_done`. `conditions` lists the [conditional](CONDITIONAL) commands that apply.
+    /// Follows `status` until `is_done`. `conditions` lists the conditional commands that apply.
     pub fn work(
         &mut self,
         hosts: &mut [Host],
@@ -137,7 +95,7 @@ impl Operator {
 
     /// Logs the warnings when their codes change.
     fn note(&mut self, status: &Status) {
-        let codes = Vec::from_iter(status.warnings.iter().filter_map(|w| w.split(' ').next()).map(String::from));
+        let codes = codes(&status.warnings);
         if codes != self.last_seen {
             super::log(&format!("status: {}", status.warnings.join("\n    ")));
             self.last_seen = codes;
@@ -184,8 +142,7 @@ fn steps(warning: &str, hosts: &[Host], console: usize, conditions: &[&str]) -> 
     let mut steps = Vec::new();
     for (command, place) in commands(warning) {
         let has = |words: &str| has_words(command, words);
-        let is_unknown = |word: &str| word != "PATH" && word.chars().all(|c| c.is_ascii_uppercase());
-        if command.split(' ').any(is_unknown) || CONDITIONAL.iter().any(|w| has(w) && !conditions.contains(w)) {
+        if !is_applicable(command, conditions) {
             continue;
         }
         let is_target = |(index, host): &(usize, &Host)| match place {
@@ -198,19 +155,4 @@ fn steps(warning: &str, hosts: &[Host], console: usize, conditions: &[&str]) -> 
         steps.extend(hosts.iter().enumerate().filter(is_target).filter(is_able).map(|(n, _)| (n, command.into())));
     }
     steps
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn commands_are_taken_from_the_warnings_only() {
-        let status = "  safe:      `pstorage a`\n  next:      [x] `y` is down:\n             run `pstorage b` on h1.\n             \
-                      [z] run `service c start`\n  chunks:    `pstorage d`\n";
-        let all = warnings(status);
-        let found = Vec::from_iter(all.iter().flat_map(|warning| commands(warning)));
-        assert_eq!(found, [("pstorage b", Some("h1")), ("service c start", None)]);
-        assert!(warnings("  next:      nothing to do\n").is_empty());
-    }
 }
