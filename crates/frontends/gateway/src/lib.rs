@@ -13,7 +13,7 @@ mod socket;
 mod space_retry;
 
 pub use files::{BlockingDevice, LocalFiles};
-pub use local_clients::{Cutoff, PROCESS_START_UNIT, has_exited, process_start};
+pub use local_clients::{Cutoff, KeptVolumes, PROCESS_START_UNIT, has_exited, process_start};
 pub use log_limit::ConnectionLog;
 pub use poller::{Interest, Poller, Ready};
 pub use send_queue::SendQueue;

@@ -3,6 +3,7 @@
 use crate::{ConnectionLog, Stream};
 use block::User;
 use rustix::net::sockopt;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -15,8 +16,19 @@ pub struct Cutoff {
     /// `None` while no fence is known.
     time: Mutex<Option<Duration>>,
     refuses_unknown: bool,
+    kept_volumes: Mutex<KeptVolumes>,
     record: PathBuf,
     log: Mutex<ConnectionLog>,
+}
+
+/// The exclusive volumes that have kept their writer through a fence, by its process id and its start in milliseconds. Nothing
+/// else has written them, so that process may repeat its writes.
+pub type KeptVolumes = BTreeMap<(u32, u64), BTreeSet<String>>;
+
+pub(crate) enum Admission {
+    All,
+    Only(BTreeSet<String>),
+    Refused,
 }
 
 enum Client {
@@ -30,7 +42,7 @@ impl Cutoff {
     /// Refuses the processes that were running at `time` on the boot clock, and with `refuses_unknown` also the local clients
     /// whose process cannot be found. `record` is the file that an operator can remove to end that.
     pub fn new(time: Option<Duration>, refuses_unknown: bool, record: PathBuf) -> Cutoff {
-        Cutoff { time: time.into(), refuses_unknown, record, log: Mutex::default() }
+        Cutoff { time: time.into(), refuses_unknown, kept_volumes: Mutex::default(), record, log: Mutex::default() }
     }
 
     /// Takes note of a later fence.
@@ -38,14 +50,30 @@ impl Cutoff {
         *self.time.lock().unwrap_or_else(PoisonError::into_inner) = Some(time);
     }
 
-    pub(crate) fn admits(&self, stream: &Stream) -> bool {
-        let Some(time) = *self.time.lock().unwrap_or_else(PoisonError::into_inner) else { return true };
+    /// Whether a fence is known.
+    pub fn is_set(&self) -> bool {
+        self.time.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Admits processes from before the fence to these volumes. The server must enforce [`Stream::only_volumes`].
+    pub fn set_kept_volumes(&self, volumes: KeptVolumes) {
+        *self.kept_volumes.lock().unwrap_or_else(PoisonError::into_inner) = volumes;
+    }
+
+    pub(crate) fn decide(&self, stream: &Stream) -> Admission {
+        let Some(time) = *self.time.lock().unwrap_or_else(PoisonError::into_inner) else { return Admission::All };
         let client = match find_client(stream) {
-            Client::Remote => return true,
+            Client::Remote => return Admission::All,
             Client::Process(pid) => process_start(pid).map(|start| (pid, start)),
             Client::Unknown => None,
         };
+        let kept = self.kept_volumes.lock().unwrap_or_else(PoisonError::into_inner);
         let cause = match client {
+            Some((pid, start))
+                if let Some(volumes) = kept.get(&(pid, milliseconds(start))).filter(|_| start <= time) =>
+            {
+                return Admission::Only(volumes.clone());
+            }
             Some((pid, start)) if start <= time => format!(
                 "process {pid}, which was running before the node was fenced and could repeat old writes; restart that \
                  process, or remove `{}` and restart the gateway",
@@ -56,10 +84,10 @@ impl Cutoff {
                                              node was fenced; stop the guests from that time, and restart the gateway"
                     .into()
             }
-            _ => return true,
+            _ => return Admission::All,
         };
         self.log.lock().into_iter().for_each(|mut log| log.warn(format_args!("refused {cause}")));
-        false
+        Admission::Refused
     }
 }
 

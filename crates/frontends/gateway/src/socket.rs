@@ -1,8 +1,10 @@
 //! Nonblocking TCP and Unix stream sockets.
 
 use crate::Cutoff;
+use crate::local_clients::Admission;
 use rustix::io::Errno;
 use rustix::net::{self, SendAncillaryBuffer, SendFlags, SocketFlags, sockopt};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -100,7 +102,12 @@ impl Listener {
             // Without `CAP_NET_ADMIN`, the kernel applies the limit `net.core.wmem_max`.
             sockopt::set_socket_send_buffer_size(&fd, UNIX_SEND_BUFFER)?;
         }
-        Ok(Some(Stream { fd, peer }).filter(|stream| self.cutoff.as_ref().is_none_or(|cutoff| cutoff.admits(stream))))
+        let stream = Stream { fd, peer, only_volumes: None };
+        Ok(match self.cutoff.as_ref().map_or(Admission::All, |cutoff| cutoff.decide(&stream)) {
+            Admission::All => Some(stream),
+            Admission::Only(volumes) => Some(Stream { only_volumes: Some(volumes), ..stream }),
+            Admission::Refused => None,
+        })
     }
 }
 
@@ -137,13 +144,19 @@ impl Drop for Place {
 pub struct Stream {
     fd: OwnedFd,
     peer: Option<SocketAddr>,
+    only_volumes: Option<BTreeSet<String>>,
 }
 
 impl Stream {
+    /// Returns the volumes to which a client from before a fence is limited.
+    pub fn only_volumes(&self) -> Option<&BTreeSet<String>> {
+        self.only_volumes.as_ref()
+    }
+
     /// Adopts one end of a socket pair.
     pub fn from_unix(stream: UnixStream) -> io::Result<Stream> {
         stream.set_nonblocking(true)?;
-        Ok(Stream { fd: stream.into(), peer: None })
+        Ok(Stream { fd: stream.into(), peer: None, only_volumes: None })
     }
 
     /// The remote address of a TCP connection.

@@ -10,6 +10,7 @@ use crate::output::{Output, printable};
 use crate::protocol::*;
 use block::{Access, Backend, Error, Handle, Info, TRANSFER_MAX};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const BLOCK_MIN: u32 = 1;
@@ -27,6 +28,8 @@ pub struct Handshake {
     selection: Option<(String, Vec<Context>)>,
     /// The client, if it is not this process itself.
     pub user: Option<block::User>,
+    /// See [`gateway::Stream::only_volumes`].
+    pub only_volumes: Option<BTreeSet<String>>,
     /// Why the export that is being opened was not available for writing.
     refusal: Option<String>,
     /// The name of the export that is being opened has the read-only suffix.
@@ -99,6 +102,7 @@ impl Handshake {
             structured_replies: false,
             selection: None,
             user: None,
+            only_volumes: None,
             refusal: None,
             wants_read_only: false,
             defers_opening: false,
@@ -277,6 +281,10 @@ impl Handshake {
             };
             return cannot_open(channel, name, purpose, rep::ERR_UNKNOWN, reason);
         };
+        if self.only_volumes.as_ref().is_some_and(|volumes| !volumes.contains(device)) {
+            let reason = "this process was running before the node was fenced, and could repeat old writes; restart it";
+            return cannot_open(channel, name, purpose, rep::ERR_POLICY, reason);
+        }
         self.wants_read_only = name.ends_with(READ_ONLY_SUFFIX);
         self.state = State::Placing { name: device.to_owned(), purpose };
         if !self.defers_opening {

@@ -189,7 +189,10 @@ impl NbdServer {
                 }
                 let id = self.register(&stream)?;
                 let user = (!self.config.read_only).then(|| stream.user());
-                let session = Session::new(id, self.config.clone()).with_user(user).with_deferred_opening();
+                let session = Session::new(id, self.config.clone())
+                    .with_user(user)
+                    .with_only_volumes(stream.only_volumes().cloned())
+                    .with_deferred_opening();
                 self.insert(id, stream, session, false);
             }
         }

@@ -5,6 +5,7 @@ use crate::channel::{Channel, ConnectionId, Ending, Note, split_tag};
 use crate::handshake::Handshake;
 use crate::transmission::Transmission;
 use block::{Backend, Event};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -36,6 +37,14 @@ impl Session {
     pub fn with_user(mut self, user: Option<block::User>) -> Session {
         if let Phase::Handshake(handshake) = &mut self.phase {
             handshake.user = user;
+        }
+        self
+    }
+
+    /// See [`gateway::Stream::only_volumes`].
+    pub(crate) fn with_only_volumes(mut self, volumes: Option<BTreeSet<String>>) -> Session {
+        if let Phase::Handshake(handshake) = &mut self.phase {
+            handshake.only_volumes = volumes;
         }
         self
     }

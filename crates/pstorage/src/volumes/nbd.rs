@@ -99,6 +99,7 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         let purpose = format!("nbd {}", describe(&actual));
         let mut link = own.connect(&options, &purpose)?;
         a.export.iter().try_for_each(|volume| devices::get_device(ENGINES, &mut link, volume).map(drop))?;
+        own.admit_remaining_writers(&mut link, |_| true);
         let links = options.connect_more(at, &purpose, threads - 1);
         listeners.extend(a.socket.as_deref().map(|path| own.listen_unix(path)).transpose()?);
         let owner = options.owner.clone().unwrap_or_else(|| attachment::identity(&link).owner);

@@ -45,6 +45,7 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     let options = a.gateway.options(true);
     let mut link = own.connect(&options, &format!("vhost-user {}", a.name))?;
     devices::get_device(ENGINES, &mut link, &a.name)?;
+    own.admit_remaining_writers(&mut link, |name| name == a.name);
     let read_only =
         a.read_only || volume::split_name(&a.name).is_some() || at.name().is_ok_and(session::keys::is_read_only);
     let config = Config { name: a.name.clone(), read_only };

@@ -1,13 +1,14 @@
-//! Brings a gateway back once its node has rejoined, without the guests that it had.
+//! Brings a gateway back once its node has rejoined, without the guests that could overwrite newer data.
 
 use crate::last_session::LastSession;
 use crate::process::{Options, is_stopping, stop_flag};
 use agentd::rejoin;
 use anyhow::{Context, Result};
-use gateway::{Cutoff, Listener};
+use gateway::{Cutoff, KeptVolumes, Listener};
 use lifecycle::notify;
 use serde::{Deserialize, Serialize};
 use session::cluster::ClusterSpec;
+use session::leader::Leader;
 use session::link::Link;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,6 +20,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use terminal::exit::Fenced;
+use volume_admin::volumes::{self, attachment};
+use wire::volume::attachment::WriterId;
 
 /// Holds the [`Predecessor`] as JSON.
 const VARIABLE: &str = "PSTORAGE_GATEWAY_AFTER_FENCE";
@@ -53,6 +56,24 @@ pub(crate) fn is_returning() -> bool {
 
 fn boot_id() -> String {
     fs::read_to_string(BOOT_ID).unwrap_or_default().trim().into()
+}
+
+/// A writer that loses its volume later is fenced by the cluster, so the result may be kept.
+fn find_kept_volumes(link: &mut Link, is_served: impl Fn(&str) -> bool) -> Result<KeptVolumes> {
+    let (own, mut kept) = (attachment::identity(link), KeptVolumes::new());
+    for volume in volumes::all_volumes(&mut Leader::of(link)?)? {
+        let Some(name) = String::from_utf8(volume.name).ok().filter(|name| is_served(name)) else { continue };
+        // A volume may have been deleted meanwhile.
+        let Ok(reply) = attachment::query(link, volume.ino) else { continue };
+        for writer in reply.attachment.writers().filter(|writer| writer.host == own.host) {
+            if let WriterId::Process { boot, namespace, pid, start, .. } = writer.id
+                && (boot, namespace) == (own.boot, own.namespace)
+            {
+                kept.entry((pid, start)).or_default().insert(name.clone());
+            }
+        }
+    }
+    Ok(kept)
 }
 
 /// The sockets of a gateway that returns after a fence.
@@ -151,6 +172,18 @@ impl Return {
             tracing::warn!("after a crash, this gateway cannot tell whether its node was fenced: {e:#}");
         }
         Ok(())
+    }
+
+    /// Lets the guests from before a fence continue on the exclusive volumes that they have kept. `is_served` selects the volumes
+    /// of this gateway. Its server must serve only one, or enforce [`gateway::Stream::only_volumes`].
+    pub fn admit_remaining_writers(&self, link: &mut Link, is_served: impl Fn(&str) -> bool) {
+        if !self.cutoff.is_set() {
+            return;
+        }
+        match find_kept_volumes(link, is_served) {
+            Ok(volumes) => self.cutoff.set_kept_volumes(volumes),
+            Err(e) => tracing::warn!("cannot tell which earlier guests may continue; restart the gateway: {e:#}"),
+        }
     }
 
     fn last_session(&self) -> LastSession {

@@ -1,4 +1,4 @@
-//! Gateways return after their node has failed and was fenced, but not for the guests that they had.
+//! Gateways return after their node has failed and was fenced, but not for the guests that could overwrite newer data.
 
 use crate::{cluster, finish, hold, start_agent, wait_json};
 use anyhow::{Context, Result, ensure};
@@ -10,6 +10,7 @@ use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
+use testkit::block_client::NbdClient;
 use testkit::library_client::ROOT;
 use testkit::manual_cluster::{ManualCluster, NAME, TIMEOUT};
 use testkit::process::{Process, wait_until};
@@ -54,6 +55,33 @@ fn wait_for(c: &mut ManualCluster, gateway: &str, text: &str, times: usize) -> R
     let process = c.process(gateway)?;
     let has_printed = || process.output().is_ok_and(|output| output.matches(text).count() >= times);
     wait_until(text, TIMEOUT, has_printed).map(drop).with_context(|| process.output().unwrap_or_default())
+}
+
+#[test]
+fn an_earlier_guest_continues_on_the_exclusive_volumes_that_it_has_kept() -> Result<()> {
+    let mut c = cluster("gateway-kept", 1, 1, BUDGET_MS)?;
+    c.sh("for name in v taken; do pstorage volume create $name --size 1M --access exclusive; done
+          pstorage volume create shared --size 1M")?;
+    c.start_gateway("nbd", "nbd --node b --socket nbd.sock")?;
+    let mut guest = Guest::start(&c, "guest", "server.type=unix,server.path=nbd.sock", 0)?;
+    // This process is a second guest, with three volumes.
+    c.ok("volume create kept --size 1M --access exclusive")?;
+    let open = |c: &ManualCluster, name: &str| NbdClient::connect(&c.path("nbd.sock"), name);
+    let _before = [open(&c, "kept")?, open(&c, "taken")?, open(&c, "shared")?];
+    fail_node(&mut c)?;
+    wait_for(&mut c, "nbd", "the gateway returns once it has rejoined", 1)?;
+    guest.write(2, 0)?;
+    c.sh("pstorage volume attach taken --to elsewhere --force --yes; pstorage volume detach taken")?;
+    c.process("b")?.signal(Signal::SIGCONT)?;
+
+    wait_until("the guest's write", TIMEOUT, || c.sh("test $(grep -c wrote guest.out) = 2").is_ok())?;
+    c.sh("qemu-io -r -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'read -P 2 0 4k'")?;
+    open(&c, "kept")?;
+    for name in ["taken", "shared"] {
+        let refusal = open(&c, name).err().with_context(|| format!("`{name}` was opened"))?;
+        ensure!(format!("{refusal:#}").contains("before the node was fenced"), "{refusal:#}");
+    }
+    Ok(())
 }
 
 #[test]
