@@ -185,6 +185,9 @@ warning_codes! {
              [return](nodes.md#fencing). See the manager's log on that node.";
         HaNoManager = "ha-no-manager", Warning,
             "No node runs an HA manager. Start an agent on a host with a server key.";
+        HaNotInstalled = "ha-not-installed", Warning,
+            "A resource or share cannot fail over, because no other node has its software. Install that there, and run \
+             `ha cleanup`.";
         HaShutDown = "ha-shut-down", Warning,
             "`stop-all-resources` is set. Run `startup`.";
         HaNoFreeze = "ha-no-freeze", Warning,

@@ -9,7 +9,7 @@ use crate::view::View;
 use crate::work::CallResult;
 use ha_policy::model::value::is_true;
 use ha_policy::model::value::parse_bool;
-use ha_policy::model::{Agent, Resource, Role, Score, Task, Timestamp, first_value};
+use ha_policy::model::{Agent, Resource, ReturnCode, Role, Score, Task, Timestamp, first_value};
 use ha_policy::recorder::{has_failed, primitive_of};
 use ha_policy::{Operation, Plan, ResourcePlan, Warning};
 use std::collections::BTreeSet;
@@ -173,13 +173,36 @@ impl Status {
             services.last_mut().into_iter().for_each(|s| s.members.push(member(view, &situation, &plan, resource)));
         }
         services.iter_mut().for_each(summarize);
-        Status {
+        let mut status = Status {
             controller: situation.cluster.state.dc.clone(),
             nodes: nodes(view, &situation, &plan),
             services,
             failures: failures(view, &situation),
             warnings: warnings(view, &situation, &plan),
-        }
+        };
+        let stranded = Vec::from_iter(status.services.iter().filter_map(|service| status.explain_no_failover(service)));
+        status.warnings.extend(stranded.into_iter().map(|text| (Code::Cluster(WarningCode::HaNotInstalled), text)));
+        status
+    }
+
+    /// Returns a message if a service runs, and all other nodes have reported that they lack its software.
+    fn explain_no_failover(&self, service: &Service) -> Option<String> {
+        let [home] = &service.nodes[..] else { return None };
+        let is_member = |id: &str| service.members.iter().any(|member| member.name == id);
+        let failure_on = |node: &Node| {
+            let mut own =
+                self.failures.iter().filter(|failure| failure.node == node.name && is_member(&failure.resource));
+            own.find(|failure| failure.code == ReturnCode::NOT_INSTALLED.0)
+        };
+        let others = self.nodes.iter().filter(|node| node.is_online && node.name != *home);
+        let failures = others.map(failure_on).collect::<Option<Vec<_>>>()?;
+        let first = failures.first().filter(|_| service.state == State::Running && service.kind != Kind::Clone)?;
+        let names = Vec::from_iter(failures.iter().map(|failure| failure.node.as_str())).join(", ");
+        Some(format!(
+            "{0} can run only on {home}, so it would not fail over ({1}); install what it needs on {names}, and run \
+             `pstorage ha cleanup {0}`",
+            service.name, first.reason
+        ))
     }
 
     /// The service that has or contains this ID.

@@ -6,6 +6,7 @@ export OCF_ROOT=$PWD/ocf
 cat >ocf/resource.d/test/Service <<END
 #!/bin/sh
 state=$PWD/ocf/\$OCF_RESOURCE_INSTANCE.\$OCF_RESKEY_CRM_meta_on_node
+[ ! -e $PWD/missing.\$OCF_RESKEY_CRM_meta_on_node ] || exit 5
 case \$1 in
 start) [ ! -e $PWD/broken ] && touch \$state ;;
 stop) rm -f \$state ;;
@@ -74,6 +75,16 @@ case_ha-down() {
 	follow 'ha cleanup'
 	clears
 	is_running
+}
+
+case_ha-not-installed() {
+	touch missing.h2
+	configure '' ''
+	pstorage ha cleanup app
+	appears 'can run only on h1'
+	rm missing.h2
+	follow 'ha cleanup'
+	clears
 }
 
 case_ha-evaluation() {
