@@ -157,7 +157,8 @@ impl Backups<'_> {
     pub fn restore_path(&self, backup: &PathBackup, destination: &str) -> Result<Restored> {
         let observer = self.0.observer();
         let shared = self.0.with_link(|link| Ok(SharedDirectories::below(link, &[destination])))?;
-        let restored = backup.restore(&self.0.at, destination, observer).map_err(|e| shared.explain_refusal(e))?;
+        let restored = backup.restore(&self.0.at, destination, observer);
+        let restored = restored.map_err(|e| self.explain_settings(destination, shared.explain_refusal(e)))?;
         if !shared.is_empty() {
             // The restore has succeeded, whether or not the cluster still answers.
             let _ = self.0.with_link(|link| {
@@ -166,6 +167,22 @@ impl Backups<'_> {
             });
         }
         Ok(restored)
+    }
+
+    /// Adds what a rename would take along, if a restore has failed because its destination exists.
+    fn explain_settings(&self, destination: &str, error: anyhow::Error) -> anyhow::Error {
+        if session::error::ErrorKind::of(&error) != session::error::ErrorKind::Exists {
+            return error;
+        }
+        let titles = self.0.with_link(|link| crate::definitions::settings_of_directory(link, destination));
+        match titles.unwrap_or_default().join(", ") {
+            titles if titles.is_empty() => error,
+            titles => session::error_as!(
+                Exists,
+                "{error:#}. A backup has no quotas or snapshot schedules, so after a rename, set these again on the restored \
+                 directory: {titles}"
+            ),
+        }
     }
 
     /// Creates the volume `name` from a backup. It gets the backup's settings, except for those in `settings` and those that this

@@ -7,6 +7,8 @@ mod saved;
 mod services;
 mod settings;
 
+pub(crate) use settings::settings_of_directory;
+
 use crate::{Cluster, Result};
 use session::ensure_as;
 use std::collections::BTreeSet;

@@ -118,6 +118,7 @@ impl Files<'_> {
             }
             let reached = is_tree || root.kind == FileKind::File;
             if reached {
+                layout::confirm_redundancy(link, ino, change, &what, observer)?;
                 crate::layout_space::confirm(link, root.clone(), change, &what, observer)?;
             }
             set_quota(link)?;

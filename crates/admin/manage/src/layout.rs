@@ -1,7 +1,7 @@
 //! The storage attributes of files and volumes: replicas, failure domain, tier, chunk size, durability and encoding.
 
-use crate::Result;
 use crate::encoding::{self, Encoding, Scheme};
+use crate::{Observer, Result};
 use anyhow::bail;
 use input::config::Assignment;
 use session::bail_as;
@@ -219,6 +219,29 @@ pub(crate) fn from_outcome(outcome: MetaOutcome) -> anyhow::Result<(FileKind, La
         MetaOutcome::Attr { attr, layout, .. } => Ok((attr.kind, layout)),
         other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
     }
+}
+
+/// Asks the observer before existing data is left with one replica. Messages call it `what`.
+pub(crate) fn confirm_redundancy(
+    link: &mut Link,
+    ino: InodeId,
+    change: Change,
+    what: &str,
+    observer: &dyn Observer,
+) -> anyhow::Result<()> {
+    if change.replicas.is_none() {
+        return Ok(());
+    }
+    let old = get(link, ino)?.1;
+    if old.norm == 1 || change.of(old).norm > 1 {
+        return Ok(());
+    }
+    observer.warn(&format!(
+        "{what} goes from {} to one, so the failure of one disk can destroy data. The cluster does not verify the replica that it \
+         keeps; `pstorage scrub` does that",
+        plural::count(old.norm, "replica")
+    ));
+    observer.confirm("Remove the other replicas?")
 }
 
 /// Returns a warning for each part of the new layout that the running chunk servers cannot satisfy.

@@ -169,6 +169,13 @@ impl Volumes<'_> {
                 false => volumes::get_for_change(link, name)?,
             };
             self.0.expected.check_volume(&file)?;
+            layout::confirm_redundancy(
+                link,
+                file.ino,
+                settings.layout,
+                &format!("volume `{name}`"),
+                self.0.observer(),
+            )?;
             settings.apply_to_data(link, &file, self.0.observer())?;
             if !settings.layout.is_empty() {
                 let entry = Location { path: name, inode: Some(file.ino) }.entry(link)?;
@@ -202,6 +209,13 @@ impl Volumes<'_> {
             let file = self.get_for_change(link, name)?;
             refuse_if_lun(link, name, "rename")?;
             volumes::rename(link, &file, new_name)?;
+            // A scoped key may not list the schedules.
+            for schedule in schedules::lost_by_rename(link, &file, new_name).unwrap_or_default() {
+                self.0.observer().warn(&format!(
+                    "backup schedule `{schedule}` does not select the name `{new_name}`; to keep the volume in it, run \
+                     `pstorage volume set {new_name} --backup-schedule {schedule}`"
+                ));
+            }
             Ok(VolumeFile { name: new_name.into(), ..file })
         })
     }

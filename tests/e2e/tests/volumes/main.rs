@@ -37,6 +37,7 @@ mod mirror_changes;
 mod mirror_limits;
 mod mirror_link;
 mod mirrors;
+mod mistakes;
 mod multipath;
 mod nbd;
 mod power_cut;

@@ -1,10 +1,11 @@
 //! The cluster's backup schedules. The hosts' schedulers run them, so these calls only change what the cluster stores.
 
 use super::Backups;
-use crate::{ErrorKind, Result};
+use crate::{ErrorKind, Observer, Result};
 use backup_schedule::{Definition, Schedule};
 use backup_scheduler::store::{self, Listing};
 use backup_scheduler::{Host, serve};
+use backup_volumes::paths;
 use session::leader::Leader;
 use session::link::Link;
 use session::{ensure_as, error_as};
@@ -13,6 +14,8 @@ use std::time::{Duration, Instant};
 use types::InodeId;
 use types::plural;
 use volume_admin::volumes;
+use volume_admin::volumes::VolumeFile;
+use wire::names::FileKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Within this time, some host starts a run that is due.
@@ -46,6 +49,36 @@ impl std::fmt::Debug for ScheduleName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.as_str().fmt(f)
     }
+}
+
+/// Returns the schedules that select a volume by its present name only.
+pub(crate) fn lost_by_rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> anyhow::Result<Vec<String>> {
+    let assigned = volume_admin::volumes::backups::schedule(link, file.ino)?;
+    let is_lost = |Schedule { name, definition, .. }: &Schedule| {
+        definition.selects(&file.name) && !definition.selects(new_name) && assigned.as_ref() != Some(name)
+    };
+    let listing = Listing::read(&mut Leader::of(link)?)?;
+    Ok(listing.schedules.into_iter().filter(is_lost).map(|schedule| schedule.name).collect())
+}
+
+/// Warns of the schedules that cannot back up a directory above `path` while `path` has snapshots. A scoped key is told nothing.
+pub(crate) fn warn_of_snapshots_below(link: &mut Link, path: &str, observer: &dyn Observer) {
+    let mut warn = || {
+        let path = paths::normalize(path)?;
+        if paths::parents(&path).next().is_none() || transfer::path::attributes(link, &path)?.kind != FileKind::Dir {
+            return Ok(());
+        }
+        for Schedule { name, definition, .. } in Listing::read(&mut Leader::of(link)?)?.schedules {
+            if let Some(parent) = paths::parents(&path).find(|parent| definition.selects(parent)) {
+                observer.warn(&format!(
+                    "backup schedule `{name}` fails while `{path}` has snapshots, because it backs up `{parent}` as a whole; \
+                     take the snapshots of `{parent}` instead, or let the schedule name `{parent}/*`"
+                ));
+            }
+        }
+        anyhow::Ok(())
+    };
+    _ = warn();
 }
 
 impl Backups<'_> {

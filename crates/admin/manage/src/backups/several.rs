@@ -6,7 +6,7 @@ use crate::{Cluster, Error, ErrorKind, Observer, Result};
 use backup_volumes::{paths, restored_from};
 use session::ensure_as;
 use session::link::Link;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -82,6 +82,19 @@ fn presence(link: &mut Link, destination: &str, backup: &Backup) -> anyhow::Resu
     wire::volume::check_name(destination)?;
     let Some((ino, _)) = volumes::peek(link, destination)? else { return Ok(Presence::Missing) };
     Ok(if restored_from(link, ino)? == Some(backup.id.to_string()) { Presence::Restored } else { Presence::Other })
+}
+
+/// Returns the directories that the restores would have to create above their destinations.
+fn missing_parents(link: &mut Link, entries: &[PlannedRestore]) -> anyhow::Result<Vec<String>> {
+    let directories = entries.iter().filter(|entry| is_path(&entry.destination) && !entry.is_nested);
+    let parents = BTreeSet::from_iter(directories.flat_map(|entry| paths::parents(&entry.destination)));
+    let mut missing = Vec::new();
+    for parent in parents {
+        if paths::find(link, parent)?.is_none() {
+            missing.push(parent.to_owned());
+        }
+    }
+    Ok(missing)
 }
 
 /// The progress of all restores.
@@ -190,6 +203,12 @@ impl Backups<'_> {
             };
             chosen.backups.into_iter().map(plan).collect::<anyhow::Result<Vec<_>>>()
         })?;
+        for parent in self.0.with_link(|link| missing_parents(link, &entries))? {
+            chosen.warnings.push(format!(
+                "`{parent}` is not restored from a backup, so it is created for root with the mode 0755; set its owner, mode and \
+                 ACL before users get access"
+            ));
+        }
         let attributes = measure(target, &mut entries);
         self.0.observer().check_cancelled()?;
         let estimate = self.0.with_link(|link| estimate(link, attributes, settings))?;

@@ -89,6 +89,15 @@ fn settings_of(query: Query, ino: InodeId, kind: FileKind) -> anyhow::Result<BTr
     Ok(all.into_iter().map(|setting| (setting.title(), setting)).collect())
 }
 
+/// Returns the titles of the settings of a directory in the cluster, or none if there is no directory.
+pub(crate) fn settings_of_directory(link: &mut Link, path: &str) -> anyhow::Result<Vec<String>> {
+    let attr = transfer::path::attributes(link, path)?;
+    if attr.kind != FileKind::Dir {
+        return Ok(Vec::new());
+    }
+    Ok(settings_of(&mut |op| link.meta(op), attr.ino, FileKind::Dir)?.into_keys().collect())
+}
+
 fn snapshot_settings(query: Query, ino: InodeId) -> anyhow::Result<Vec<Setting>> {
     let mut ask = |question| match query(MetaOp::Snapshots(Box::new(question)))? {
         Ok(MetaOutcome::Snapshots(reply)) => anyhow::Ok(Some(*reply)),

@@ -2,6 +2,7 @@
 
 use super::Files;
 use crate::Result;
+use crate::backups::schedules::warn_of_snapshots_below;
 use crate::snapshots::Retention;
 use transfer::directory_snapshots;
 use transfer::snapshots::{self, Cloned, FileSnapshots, History, Snapshot, SnapshotName};
@@ -11,7 +12,11 @@ impl Files<'_> {
     /// Takes snapshots of up to 64 files or directories at one instant, also while they are being written. Those of a file go
     /// with it.
     pub fn take_snapshots(&self, names: &[SnapshotName]) -> Result<Vec<Snapshot>> {
-        self.with_link(|link| snapshots::take(link, names))
+        self.with_link(|link| {
+            let taken = snapshots::take(link, names)?;
+            names.iter().for_each(|name| warn_of_snapshots_below(link, name.path, self.0.observer()));
+            Ok(taken)
+        })
     }
 
     pub fn snapshots(&self, path: &str) -> Result<FileSnapshots> {
@@ -34,7 +39,13 @@ impl Files<'_> {
 
     /// Sets the schedule with this interval in seconds, or without `keep` ends it.
     pub fn set_schedule(&self, path: &str, interval: u64, keep: Option<Retention>) -> Result<()> {
-        self.with_link(|link| snapshots::set_schedule(link, path, interval, keep))
+        self.with_link(|link| {
+            snapshots::set_schedule(link, path, interval, keep)?;
+            if keep.is_some() {
+                warn_of_snapshots_below(link, path, self.0.observer());
+            }
+            Ok(())
+        })
     }
 
     /// Fails if [`Self::roll_back`] could not begin.

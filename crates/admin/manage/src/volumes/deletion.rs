@@ -9,10 +9,13 @@ use session::leader::Leader;
 use session::link::Link;
 use std::time::Duration;
 use types::InodeId;
+use volume_admin::budget;
 use volume_admin::snapshots::history::History;
 use volume_admin::snapshots::{self, delete_history, delete_volume, native};
 use volume_admin::volumes::inventory::Inventory;
 use volume_admin::volumes::{self, deleted, serial_number};
+use wire::space::{ServerSpace, ServerState};
+use wire::volume::deleted::shortage;
 
 pub use wire::volume::deleted::DeletedSummary;
 
@@ -45,6 +48,8 @@ pub struct DeletionPlan {
     /// The UUID of the newest of them that a user has taken, as opposed to a schedule, a backup or a mirror.
     pub newest_manual_snapshot: Option<u128>,
     pub irrecoverable: Irrecoverable,
+    /// A chunk server is so full that the cluster purges the deleted volumes that use it at once.
+    pub is_space_short: bool,
 }
 
 /// What [`Volumes::undelete`] could not bring back.
@@ -77,6 +82,16 @@ pub struct Purged {
 pub struct Selection<'a> {
     pub name: &'a str,
     pub id: Option<u64>,
+}
+
+/// Returns false if this host's key may not see the space.
+fn is_space_short(link: &Link) -> bool {
+    let is_short = |server: &ServerSpace| {
+        server.state == ServerState::Available
+            && server.allocated.is_some()
+            && shortage(server.capacity, server.free(), server.free_for_background()) > 0
+    };
+    budget::report(link).is_some_and(|report| report.servers.iter().any(is_short))
 }
 
 impl Volumes<'_> {
@@ -145,7 +160,8 @@ impl Volumes<'_> {
             } else {
                 Irrecoverable::Nothing
             };
-            Ok(DeletionPlan { id, size, snapshots, newest_manual_snapshot, irrecoverable })
+            let is_space_short = irrecoverable != Irrecoverable::Everything && is_space_short(link);
+            Ok(DeletionPlan { id, size, snapshots, newest_manual_snapshot, irrecoverable, is_space_short })
         })
     }
 

@@ -40,6 +40,25 @@ impl Volumes<'_> {
         self.change(name, "attach", Change::Attach { owner, force })
     }
 
+    /// Asks the observer before a writer has to give way to an owner whose name is probably mistyped.
+    pub fn confirm_successor(&self, name: &str, owner: &str) -> Result<()> {
+        let attachment = self.attachment(name)?;
+        let is_present = attachment.owner.iter().chain(&attachment.target).any(|present| present.name == owner);
+        if is_present || attachment.writers().next().is_none() || owner == session::host_name() {
+            return Ok(());
+        }
+        // A scoped key may not list the hosts.
+        let Ok(hosts) = self.0.hosts().list() else { return Ok(()) };
+        if hosts.iter().any(|host| host.name == owner || host.node.as_ref().is_some_and(|node| node.name == owner)) {
+            return Ok(());
+        }
+        self.0.observer().warn(&format!(
+            "`{owner}` is not in `pstorage host list`. Only a gateway on a host of that name, or with `--owner {owner}`, could \
+             then write volume `{name}`"
+        ));
+        Ok(self.0.observer().confirm(&format!("Hand the volume over to `{owner}`?"))?)
+    }
+
     /// Lifts the fences of an owner's iSCSI targets and remote NBD clients. A gateway cannot tell a new guest behind them from
     /// the fenced one, so that one must have been stopped.
     pub fn readmit(&self, name: &str, owner: &str) -> Result<Attachment> {

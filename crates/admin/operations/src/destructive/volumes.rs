@@ -31,6 +31,9 @@ pub fn deletion(name: &str, options: DeleteOptions) -> Destruction {
         let content = format!("volume `{volume}` of {}", units::bytes(plan.size));
         let snapshots = count(plan.snapshots, "snapshot");
         let loss = match plan.irrecoverable {
+            _ if plan.is_space_short => {
+                Some(format!("{content}, because the cluster is so full that it may purge deleted volumes at once"))
+            }
             Irrecoverable::Nothing => None,
             Irrecoverable::Snapshots => Some(format!("{snapshots} of {content}")),
             Irrecoverable::Everything if plan.snapshots == 0 => Some(content),

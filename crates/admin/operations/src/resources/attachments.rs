@@ -98,6 +98,9 @@ pub fn get(call: Call, Path(at): Path<InVolume>) -> Reply {
 }
 
 pub fn attach(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Attach>)) -> Reply {
+    if to.force {
+        call.cluster.volumes().confirm_successor(&at.volume, &to.owner)?;
+    }
     Ok(Json(call.cluster.volumes().attach(&at.volume, &to.owner, to.force)?.into()))
 }
 
@@ -110,6 +113,7 @@ pub fn readmit(call: Call, (Path(at), Body(of)): (Path<InVolume>, Body<Owner>)) 
 }
 
 pub fn begin_migration(call: Call, (Path(at), Body(to)): (Path<InVolume>, Body<Owner>)) -> Reply {
+    call.cluster.volumes().confirm_successor(&at.volume, &to.owner)?;
     Ok(Json(call.cluster.volumes().migrate(&at.volume, &Migration::Begin(to.owner.0))?.into()))
 }
 

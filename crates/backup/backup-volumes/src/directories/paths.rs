@@ -112,6 +112,11 @@ pub(super) fn each_page(
     Ok(())
 }
 
+/// Returns the directories above a normalized path, from the top, without the root.
+pub fn parents(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').map(|(end, _)| &path[..end]).filter(|parent| !parent.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

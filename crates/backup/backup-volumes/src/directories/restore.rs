@@ -45,6 +45,12 @@ pub struct PathBackup {
     options: RestoreOptions,
 }
 
+impl PathBackup {
+    pub fn is_directory(&self) -> bool {
+        self.reader.entry().kind == EntryKind::Directory
+    }
+}
+
 impl Target {
     /// Opens a path in the backup whose id starts with `id`, or else in the newest backup of a directory that leads to it.
     pub fn open_path(&self, path: &str, id: Option<&str>) -> Result<PathBackup> {

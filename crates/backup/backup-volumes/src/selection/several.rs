@@ -41,7 +41,20 @@ fn is_selected_by(pattern: &str, name: &str) -> bool {
         return !is_path(name) && matches(pattern, name);
     }
     let pattern = paths::normalize(pattern).unwrap_or_default();
-    matches(&pattern, name) || name.strip_prefix(&pattern).is_some_and(|rest| rest.starts_with('/'))
+    matches(&pattern, name) || is_below(name, &pattern)
+}
+
+fn is_below(path: &str, directory: &str) -> bool {
+    path.strip_prefix(directory).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// Whether a pattern names something that has no backup of its own, but lies in a directory that has one.
+fn is_inner_path(all: &[Backup], pattern: &str) -> bool {
+    let Some(path) = paths::normalize(pattern).ok().filter(|_| is_path(pattern) && !pattern.contains('*')) else {
+        return false;
+    };
+    let mut names = all.iter().flat_map(names_in);
+    all.iter().any(|backup| backup.directory(&path).is_some()) && !names.any(|name| is_selected_by(pattern, name))
 }
 
 impl Wanted {
@@ -230,7 +243,23 @@ impl<'a> Selector<'a> {
 impl Target {
     pub fn select_several(&self, wanted: &Wanted, restored_from: RestoredFrom) -> Result<Chosen> {
         let all = self.list_for_retention()?;
-        Selector::select(self.choice(&all, "", wanted.backup.as_deref()), wanted, restored_from)
+        let id = wanted.backup.as_deref();
+        let (inner, patterns) = wanted.patterns.iter().cloned().partition::<Vec<_>, _>(|own| is_inner_path(&all, own));
+        let mut chosen = Chosen::default();
+        if inner.is_empty() || !patterns.is_empty() {
+            chosen =
+                Selector::select(self.choice(&all, "", id), &Wanted { patterns, ..wanted.clone() }, restored_from)?;
+        }
+        // A directory is sorted before its content.
+        let inner = inner.iter().map(|path| paths::normalize(path)).collect::<Result<BTreeSet<_>>>()?;
+        for path in inner.into_iter().filter(|path| !wanted.is_excluded(path)) {
+            if !chosen.backups.keys().any(|outer| is_path(outer) && is_below(&path, outer)) {
+                // Opening it proves that the backup has it.
+                let backup = self.open_path(&path, id)?.backup;
+                chosen.backups.insert(path, backup);
+            }
+        }
+        Ok(chosen)
     }
 }
 

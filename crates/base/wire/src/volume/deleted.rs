@@ -14,6 +14,13 @@ pub const UNDELETE: Features = Features((UNDELETE_LEVEL as u64) << 32);
 /// The time has a fixed width, so that the entries are sorted by it.
 const TIME_DIGITS: usize = 19;
 
+/// Returns the bytes for which a chunk server has deleted volumes purged early. They leave a tenth of it free, so that writers
+/// need not wait for a purge. Repairs must not wait either, however large the reserve for guests is.
+pub fn shortage(capacity: u64, free: u64, free_for_background: u64) -> u64 {
+    let wanted = capacity / 10;
+    wanted.saturating_sub(free).max((wanted / 2).saturating_sub(free_for_background))
+}
+
 /// The name of a file in [`DELETED_DIRECTORY`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DeletedName {

@@ -15,11 +15,9 @@ use std::collections::BTreeMap;
 use types::{CsId, InodeId, Nanos};
 use wire::file_snapshots::SnapshotId;
 use wire::names::Attr;
-use wire::volume::deleted::DeletedName;
+use wire::volume::deleted::{DeletedName, shortage};
 
 const INTERVAL: Nanos = Nanos::from_millis(200);
-/// Deleted volumes leave this fraction of each server free for new replicas, so that writers need not wait for a purge.
-const HEADROOM_DIVISOR: u64 = 10;
 /// The time for which the servers' reports may not show the space that a purge has freed.
 const REPORT_DELAY: Nanos = Nanos::from_secs(3);
 /// The longest wait for the deletion of the purged chunks.
@@ -119,10 +117,8 @@ impl Purger {
     fn start_round(&mut self, cx: &Context, servers: &ChunkServers) -> Option<Round> {
         let (mut shortages, mut is_any_full) = (BTreeMap::new(), false);
         for (cs, server) in servers.iter().filter(|(_, s)| s.is_running(cx.now) && s.admin_state.is_in_service()) {
-            // Repairs must not wait for a purge either, however large the reserve for guests is.
-            let wanted = server.space.capacity / HEADROOM_DIVISOR;
-            let for_repairs = (wanted / 2).saturating_sub(server.headroom(Priority::Background));
-            if let bytes @ 1.. = wanted.saturating_sub(server.free()).max(for_repairs) {
+            let free_for_background = server.headroom(Priority::Background);
+            if let bytes @ 1.. = shortage(server.space.capacity, server.free(), free_for_background) {
                 let is_full = server.free() == 0;
                 shortages.insert(*cs, bytes.saturating_mul(if is_full { 1 << self.full_rounds } else { 1 }));
                 is_any_full |= is_full;

@@ -188,7 +188,10 @@ pub(super) fn restore(at: &ClusterSpec, a: &Restore, output: Output) -> Result<(
             return restore_children(&cluster, &target, volume, &children, path, output);
         }
         let found = target.open_path(volume, id)?;
-        let restored = Cluster::new(at.clone()).with_observer(observer).backups().restore_path(&found, path)?;
+        let restored = Cluster::new(at.clone()).with_observer(observer.clone()).backups().restore_path(&found, path)?;
+        if a.new_name.is_none() && found.is_directory() {
+            observer.note("a backup has no quotas or snapshot schedules; if the directory had any, set them again");
+        }
         let (id, time, files, size) =
             (short_id(found.backup.id), time_of(&found.backup), restored.files, restored.size);
         let amount = format!("{}, {}", plural::count(files, "entry"), units::bytes(size));

@@ -1,8 +1,10 @@
 //! `volume attach`, `volume detach` and `volume migrate`: the owners of exclusive volumes.
 
 use super::Outcome;
+use crate::observer::Terminal;
 use manage::volumes::{Attachment, Migration, Volumes, parse_owner};
 use operations::printed;
+use session::cluster::ClusterSpec;
 
 /// Give an exclusive volume to an owner, until `volume detach`.
 #[derive(clap::Args)]
@@ -29,6 +31,9 @@ pub struct Attach {
     /// Admit the owner's fenced iSCSI targets and remote NBD clients again. Stop their old guests first.
     #[arg(long)]
     readmit: bool,
+    /// Do not ask if the owner is not a known host.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Leave an exclusive volume without an owner.
@@ -64,6 +69,9 @@ pub struct Migrate {
     /// Keep the current owner.
     #[arg(long, group = "step")]
     abort: bool,
+    /// Do not ask if the owner is not a known host.
+    #[arg(short, long)]
+    yes: bool,
 }
 
 fn outcome(name: &str, attachment: &Attachment) -> Outcome {
@@ -77,7 +85,12 @@ fn outcome(name: &str, attachment: &Attachment) -> Outcome {
     Outcome { text, json }
 }
 
-pub fn attach(volumes: &Volumes, a: &Attach) -> manage::Result<Outcome> {
+pub fn attach(at: &ClusterSpec, a: &Attach) -> manage::Result<Outcome> {
+    let cluster = Terminal::default().assuming_yes(a.yes).manage(at);
+    let volumes = cluster.volumes();
+    if a.force && !a.yes {
+        volumes.confirm_successor(&a.name, &a.to)?;
+    }
     if a.readmit && !a.force && !volumes.attachment(&a.name)?.is_exclusive() {
         let text = format!("The shared volume `{}` admits the clients of {} again.", a.name, a.to);
         return Ok(Outcome { text, ..outcome(&a.name, &volumes.readmit(&a.name, &a.to)?) });
@@ -96,7 +109,12 @@ pub fn detach(volumes: &Volumes, a: &Detach) -> manage::Result<Outcome> {
     Ok(outcome(&a.name, &volumes.detach(&a.name, a.force)?))
 }
 
-pub fn migrate(volumes: &Volumes, a: &Migrate) -> manage::Result<Outcome> {
+pub fn migrate(at: &ClusterSpec, a: &Migrate) -> manage::Result<Outcome> {
+    let cluster = Terminal::default().assuming_yes(a.yes).manage(at);
+    let volumes = cluster.volumes();
+    if let Some(target) = a.to.as_ref().filter(|_| !a.yes) {
+        volumes.confirm_successor(&a.name, target)?;
+    }
     let end = if a.finish { Migration::Finish } else { Migration::Abort };
     Ok(outcome(&a.name, &volumes.migrate(&a.name, &a.to.clone().map_or(end, Migration::Begin))?))
 }
