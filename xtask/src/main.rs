@@ -15,6 +15,7 @@ mod docs;
 mod fuzz;
 mod launch;
 mod layers;
+mod older_names;
 mod plurals;
 #[cfg(test)]
 #[allow(dead_code)]

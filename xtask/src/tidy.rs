@@ -2,6 +2,7 @@
 
 use crate::components;
 use crate::layers::{self, VAGUE_NAMES};
+use crate::older_names;
 use crate::plurals;
 use crate::skipped_tests;
 use crate::source::Source;
@@ -122,6 +123,7 @@ fn check_rust(path: &Path, text: &str, is_deciding: bool, problems: &mut Vec<Str
     }
     problems.extend(components::check(path, &source));
     problems.extend(plurals::check(path, text, &source));
+    problems.extend(older_names::check(path, text, &source));
     let lines = source.lines_without_tests();
     if lines > MAX_LINES {
         problems.push(format!("{name}: {lines} lines excluding tests, but the limit is {MAX_LINES}; split the file"));

@@ -14,7 +14,7 @@ pub enum Refusal {
     #[error("the peer's certificate belongs to another cluster")]
     Cluster,
     /// The host's key was revoked.
-    #[error("host {0} was revoked; run `auth-node` there with the cluster password to readmit it")]
+    #[error("host {0} was revoked; run `auth login` there with the cluster password to readmit it")]
     Revoked(String),
     /// A host with a client-only key claims to be this server.
     #[error("host {0} identifies as {1}, but its key is for clients only")]
@@ -25,7 +25,7 @@ pub enum Refusal {
     /// The certificate predates the previous password.
     #[error(
         "the key of host {0} predates the last two password changes and may have been revoked; \
-         run `auth-node` there to get a new one"
+         run `auth login` there to get a new one"
     )]
     KeyTooOld(String),
     /// The TLS handshake failed. The text gives the cause and a remedy.

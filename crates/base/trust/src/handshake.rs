@@ -192,7 +192,7 @@ impl Handshake {
 }
 
 const UNKNOWN_AUTHORITY_HINT: &str = "the password has changed since one of the two hosts got its key, or they belong to different clusters \
-     with the same name; run `auth-node` to get a new key";
+     with the same name; run `auth login` to get a new key";
 
 fn refusal(e: rustls::Error) -> Refusal {
     use AlertDescription as A;
@@ -203,7 +203,7 @@ fn refusal(e: rustls::Error) -> Refusal {
             format!("the peer's certificate was signed by another authority: {UNKNOWN_AUTHORITY_HINT}")
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
-            "the peer's certificate has expired by this host's clock; if that clock is correct, run `auth-node` on the \
+            "the peer's certificate has expired by this host's clock; if that clock is correct, run `auth login` on the \
              peer to get a new one"
                 .into()
         }
@@ -220,7 +220,7 @@ fn refusal(e: rustls::Error) -> Refusal {
             )
         }
         E::AlertReceived(A::CertificateExpired) => {
-            "this host's certificate has expired; run `auth-node` to get a new one".into()
+            "this host's certificate has expired; run `auth login` to get a new one".into()
         }
         E::NoCertificatesPresented => "the peer presented no certificate".into(),
         E::PeerIncompatible(_) | E::AlertReceived(A::ProtocolVersion) => {

@@ -42,14 +42,14 @@ pub enum KeyError {
     /// The file is accessible to users other than its owner. The value is its mode.
     #[error(
         "key file is readable by other users (mode {0:o}), who could impersonate this host; run `chmod 600` on it, \
-         and run `auth-node` again if it may have been exposed"
+         and run `auth login` again if it may have been exposed"
     )]
     Permissions(u32),
     /// The file has an unknown format version.
-    #[error("unsupported key file format; use the pstorage version that wrote it, or run `auth-node` again")]
+    #[error("unsupported key file format; use the pstorage version that wrote it, or run `auth login` again")]
     Version,
     /// The named part is invalid.
-    #[error("invalid key ({0}); run `auth-node` again")]
+    #[error("invalid key ({0}); run `auth login` again")]
     Corrupt(&'static str),
 }
 impl From<io::Error> for KeyError {

@@ -76,10 +76,10 @@ pub enum RejectReason {
     #[error("too many wrong passwords; try again in {0} s")]
     RateLimited(u32),
     /// The peer's host key was revoked.
-    #[error("this host was revoked; run `auth-node` with the cluster password to readmit it")]
+    #[error("this host was revoked; run `auth login` with the cluster password to readmit it")]
     Revoked,
     /// The peer's key is valid only for clients.
-    #[error("this host's key is for clients only; run `auth-node` to get a key that is also valid for servers")]
+    #[error("this host's key is for clients only; run `auth login` to get a key that is also valid for servers")]
     ClientOnly,
     /// The receiver is not a metadata server, or cannot issue keys at the moment.
     #[error("this server cannot issue keys; use a metadata server that is running and up to date")]

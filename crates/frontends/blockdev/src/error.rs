@@ -39,7 +39,7 @@ pub enum Error {
     )]
     Unrecoverable(PathBuf),
     /// Holds the name or path that was looked for.
-    #[error("{} is not mapped on this host; `pstorage showmapped` lists the mapped volumes", quoted(.0))]
+    #[error("{} is not mapped on this host; `pstorage volume mapped` lists the mapped volumes", quoted(.0))]
     NotMapped(String),
     #[error("{} is {usage}; stop using it first, or use --force, which fails its further I/O", .device.display())]
     Busy { device: PathBuf, usage: String },

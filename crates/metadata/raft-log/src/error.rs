@@ -36,7 +36,7 @@ pub enum LogError {
     /// The directory contains no completely formatted log.
     #[error(
         "the directory contains no complete Raft log ({0}); create the metadata server with `pstorage \
-         make-mds`"
+         mds create`"
     )]
     NotFormatted(String),
     /// The directory to format is not empty.

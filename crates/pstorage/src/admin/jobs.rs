@@ -18,7 +18,7 @@ use session::cluster::ClusterSpec;
 
 Jobs that can be paused and waited for:
   replicate   re-creates replicas that are missing or are on offline servers
-  release     drains servers that are being removed (rm-cs)
+  release     drains servers that are being removed (cs remove)
   relocate    moves replicas to their tier, or out of a shared failure domain
   balance     evens out space usage across servers
   trim        removes surplus replicas, which is the last step of every move

@@ -184,7 +184,7 @@ fn control_mounts(a: &Service) -> Result<ExitCode> {
     }
     if matches!(a.action, Action::Stop | Action::Restart) {
         mounts::stop(mountd::is_any_server_running, &Terminal::default())?;
-        println!("No cluster is mounted.");
+        println!("No cluster is mounted any more.");
     }
     match a.action {
         Action::Stop => return Ok(ExitCode::SUCCESS),

@@ -1,4 +1,4 @@
-//! `map`, `unmap` and `showmapped`: volumes as block devices of this host.
+//! `map`, `unmap` and `volume mapped`: volumes as block devices of this host.
 
 use crate::volumes::serve::GatewayArgs;
 use crate::volumes::volume::Outcome;
@@ -138,13 +138,13 @@ fn print_device(cluster: &str, a: &Map) -> Result<()> {
     loop {
         let mapping =
             blockdev::list(&notify::mappings_dir())?.into_iter().find(|m| m.cluster == cluster && m.volume == a.name);
-        match mapping.context("the device was removed again at once; see `pstorage showmapped`")? {
+        match mapping.context("the device was removed again at once; see `pstorage volume mapped`")? {
             Mapping { state: State::Starting, .. } if started.elapsed() < START_TIMEOUT => {}
             mapping @ Mapping { state: State::Running, .. } => {
                 describe(&mapping).print(a.gateway.json);
                 return Ok(());
             }
-            mapping => bail!("the device of volume `{}` is {}; see `pstorage showmapped`", a.name, mapping.state),
+            mapping => bail!("the device of volume `{}` is {}; see `pstorage volume mapped`", a.name, mapping.state),
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -156,7 +156,9 @@ pub fn unmap(at: &ClusterSpec, a: &Unmap) -> Result<()> {
     } else {
         let is_meant = |m: &Mapping| m.volume == a.what && at.name.as_ref().is_none_or(|name| *name == m.cluster);
         match &blockdev::list(&notify::mappings_dir())?.into_iter().filter(is_meant).collect::<Vec<_>>()[..] {
-            [] => bail!("volume `{}` is not mapped on this host; `pstorage showmapped` lists those that are", a.what),
+            [] => {
+                bail!("volume `{}` is not mapped on this host; `pstorage volume mapped` lists those that are", a.what)
+            }
             [only] => Target::Volume { cluster: only.cluster.clone(), volume: a.what.clone() },
             _ => bail!("several clusters have a mapped volume `{}`; choose one with -c NAME", a.what),
         }

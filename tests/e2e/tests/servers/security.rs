@@ -39,7 +39,7 @@ fn password_admits_hosts_and_changing_it_invalidates_old_keys() {
 
     // A host that has not authenticated is rejected.
     switch_host(&mut fx, "second");
-    let hint = format!("`pstorage -c {NAME} auth-node`");
+    let hint = format!("`pstorage -c {NAME} auth login`");
     fx.run_on_cluster(NAME, 0, &["status"]).assert_error(&[&hint]);
     fx.run_on_cluster(NAME, 0, &["fs", "ls", "/"]).assert_error(&[&hint]);
     fx.make_cs(NAME, "cs", 0, 1).assert_error(&[&hint]);

@@ -147,7 +147,7 @@ pub enum Refusal {
     NoSchedule,
     #[error("it is not a clone")]
     NotClone,
-    #[error("a clone must be a new file with chunks of at most 512 MiB; see `pstorage set-attr`")]
+    #[error("a clone must be a new file with chunks of at most 512 MiB; see `pstorage attr set`")]
     NotEmpty,
     #[error("the request has an invalid name or number, names a file twice, or names more than {GROUP_MAX}")]
     Invalid,

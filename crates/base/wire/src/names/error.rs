@@ -112,7 +112,7 @@ pub enum MetaError {
     /// The operation would change the cluster's configuration. It is never the result of a logged operation.
     #[error(
         "permission denied: this host has a client-only key, which cannot change volumes, snapshots, iSCSI targets or the \
-         cluster's defaults; run the command on another host, or get a server key with `auth-node`"
+         cluster's defaults; run the command on another host, or get a server key with `auth login`"
     )]
     ClientOnlyKey,
     /// The operation would bypass the owner of an exclusive volume. It is never the result of a logged operation.
@@ -133,7 +133,7 @@ pub enum MetaError {
     /// A file operation would harm a volume or a record of the cluster. It is never the result of a logged operation.
     #[error(
         "operation not permitted: volumes and the cluster's own records are protected from file operations; use `pstorage \
-         volume` and the other commands, or turn the protection off with `pstorage set-config volume.protect=0`"
+         volume` and the other commands, or turn the protection off with `pstorage config set volume.protect=0`"
     )]
     Protected,
     /// The operation would change something below a `.snapshots` directory.

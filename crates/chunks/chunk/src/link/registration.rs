@@ -116,7 +116,7 @@ impl MdsLink {
         if cs == cx.cfg.cs && self.may_lead(sender) {
             cx.fx.fatal.get_or_insert(format!(
                 "chunk server {cs} was dropped from its cluster permanently and its data is no longer needed. Remove its \
-                 directory; use `make-cs` to create a new chunk server"
+                 directory; use `cs create` to create a new chunk server"
             ));
         }
     }
@@ -124,7 +124,7 @@ impl MdsLink {
         let cs = cx.cfg.cs;
         cx.fx.fatal.get_or_insert(format!(
             "chunk server {cs} is already running at {address} (host {host}), so this one is refused. If this directory \
-             or machine is a clone, remove the directory and create a new chunk server with `make-cs`; to move the \
+             or machine is a clone, remove the directory and create a new chunk server with `cs create`; to move the \
              server, stop the other process first"
         ));
     }

@@ -200,7 +200,7 @@ pub(crate) fn probe_within(
         let revoked = wire::trust::RejectReason::Revoked.to_string();
         why = why.replace(&revoked, net::SCOPED_KEY_REVOKED);
     }
-    let why = why.replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
+    let why = why.replace("`auth login`", &format!("`pstorage -c {name} auth login`"));
     if rejections == addresses.len() {
         let why = format!("{why}; correct the cluster name or the addresses");
         return Err(Rejected { why, name: None }.into());

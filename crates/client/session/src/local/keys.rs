@@ -79,7 +79,7 @@ impl KeyStore for KeyFile {
         std::thread::spawn(move || match write_newer(&name, &key) {
             Ok(()) => drop(saved.fetch_max(key.facts.number, Ordering::Relaxed)),
             Err(e) => tracing::warn!(
-                "failed to save this host's new key: {e:#}; run `pstorage -c {name} auth-node` \
+                "failed to save this host's new key: {e:#}; run `pstorage -c {name} auth login` \
                  before the next start"
             ),
         });
@@ -125,13 +125,13 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
     if key.facts.cluster != cluster {
         bail!(
             "`{}` is the key of a different cluster that is also named `{name}`; restore the correct key, or \
-             run `pstorage -c {name} auth-node`",
+             run `pstorage -c {name} auth login`",
             key_path(name)?.display()
         );
     }
     if key.facts.role != Role::Server {
         bail!(
-            "this host has a client-only key for cluster `{name}`; run `pstorage -c {name} auth-node` to get \
+            "this host has a client-only key for cluster `{name}`; run `pstorage -c {name} auth login` to get \
              a server key"
         );
     }
@@ -148,7 +148,7 @@ pub(crate) fn check_administrator(key: Option<&Key>) -> Result<()> {
         Some(Identity { role: Role::Client, .. }) => Err(error_as!(
             PermissionDenied,
             "permission denied: this host has a client-only key; run the command on another host, or get a server key with \
-             `auth-node`"
+             `auth login`"
         )),
         Some(&Identity { role: Role::Scoped(rights), ref host, .. }) => Err(scope_error(host, rights)),
         Some(Identity { role: Role::Server, .. }) | None => Ok(()),
@@ -217,6 +217,6 @@ pub fn missing_key_error(name: &str) -> anyhow::Error {
     error_as!(
         PermissionDenied,
         "cluster `{name}` requires authentication and this host has no key; run `pstorage -c {name} \
-         auth-node` once on this host"
+         auth login` once on this host"
     )
 }

@@ -134,7 +134,7 @@ impl NoQuorum {
         let addresses = Vec::from_iter(self.auth_failures.iter().map(|failure| failure.addr.as_str())).join(", ");
         let text = format!(
             "the metadata servers at {addresses} are running, but authentication fails ({reason}): compare the \
-             hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth-node` on the host with the outdated key",
+             hosts' clocks with `date -u`, and if they agree, run `pstorage -c {} auth login` on the host with the outdated key",
             self.cluster
         );
         Some(Advice::new(WarningCode::AuthFailed, text))
@@ -196,7 +196,7 @@ impl NoQuorum {
         }
         if is_known && up > 0 && up < needed {
             steps.push(Advice::new(WarningCode::LostQuorum, "only if those servers are lost for good: run `pstorage service mdsd stop`, `pstorage \
-                 metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage list-services` \
+                 metadata recover -r DIR` and `pstorage service mdsd start` on a surviving host, where `pstorage service list` \
                  shows DIR"));
         }
         steps

@@ -160,7 +160,7 @@ messages! {
     cs_space_ok(cs, host): CsSpaceAvailable, "chunk server {cs} (host {host}) has free space again";
     cs_duplicate(cs, address, host, first_address, first_host): CsDuplicate,
         "a second chunk server with id {cs} at {address} (host {host}) was refused: that id is in use at {first_address} (host \
-         {first_host}). Was a directory or a virtual machine cloned? Remove the clone's directory and run `make-cs` there";
+         {first_host}). Was a directory or a virtual machine cloned? Remove the clone's directory and run `cs create` there";
 
     // Redundancy, space and background work.
     replica_dropped(chunk, cs, cause, detail): ReplicasDropped,
@@ -224,7 +224,7 @@ messages! {
         "the metadata uses {percent} % of mds.memory.limit; at the limit, creating files fails. Delete files or raise the limit";
     quota_set(directory, bytes, files): Quota, "the quota of {directory} was set to {bytes} bytes and {files:file}";
     quota_low(directory, used, limit, unit): QuotaLow,
-        "{directory} holds {used} of the {limit} {unit} that its quota allows; delete files, or raise it with `pstorage set-attr`";
+        "{directory} holds {used} of the {limit} {unit} that its quota allows; delete files, or raise it with `pstorage attr set`";
     owner_quota_set(owner, directory, bytes, files): Quota,
         "the quota of {owner} in {directory} was set to quota-bytes={bytes} quota-files={files}";
     owner_quota_low(owner, directory, used, limit, unit): QuotaLow,

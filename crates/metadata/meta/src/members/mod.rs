@@ -310,7 +310,7 @@ fn client_address(addr: &str) -> String {
 fn removed_message(me: MdsId) -> String {
     format!(
         "metadata server {me} has left the group of metadata servers permanently. Its directory is no \
-         longer needed; run `make-mds` to create a new server"
+         longer needed; run `mds create` to create a new server"
     )
 }
 

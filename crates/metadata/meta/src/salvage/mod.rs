@@ -216,7 +216,7 @@ impl SalvageHandler<'_> {
         if lost::is_silent(self.cx, self.servers, cs) && self.cx.state.admin_state(cs).is_in_service() {
             return Some(format!(
                 "chunk server {cs} is not responding and may have newer replicas; start such servers, or give them up with \
-             `pstorage rm-cs --force ID`"
+             `pstorage cs remove --force ID`"
             ));
         }
         let is_old =

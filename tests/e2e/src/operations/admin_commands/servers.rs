@@ -25,11 +25,11 @@ pub fn test_auth_node(o: &mut Operator) -> Result<String> {
     let stranger = |line: &str| format!("mkdir -p stranger; export PSTORAGE_CONFIG=$PWD/stranger; {line}");
     let list = stranger("pstorage -c mycl fs ls /");
     o.retry(CLIENT_HOST, &stranger("pstorage discover | grep mycl"))?;
-    o.expect_output(CLIENT_HOST, &list, 1, "auth-node")?;
+    o.expect_output(CLIENT_HOST, &list, 1, "auth login")?;
     o.run_ok(CLIENT_HOST, &stranger(&format!("echo {PASSWORD} | pstorage -c mycl auth-node -P --host guest")))?;
     o.run_ok(CLIENT_HOST, &list)?;
     o.run_ok(1, "pstorage auth-node --revoke guest")?;
-    o.expect_output(CLIENT_HOST, &list, 1, "auth-node")?;
+    o.expect_output(CLIENT_HOST, &list, 1, "auth login")?;
     Ok("discover finds the cluster, auth-node grants and revokes access".into())
 }
 

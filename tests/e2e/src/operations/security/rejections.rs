@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// A host that is admitted and later revoked, and one that is never admitted. Host 1 runs the servers.
 const MEMBER: usize = 2;
 const STRANGER: usize = 3;
-const HINT: &str = "`pstorage -c guarded auth-node`";
+const HINT: &str = "`pstorage -c guarded auth login`";
 
 pub(super) fn run(fx: &mut Fixture, a: &Arguments) -> Result<String> {
     fx.init_cluster(&[])?;

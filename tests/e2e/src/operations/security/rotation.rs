@@ -75,7 +75,7 @@ pub(super) fn run(fx: &mut Fixture, a: &Arguments) -> Result<String> {
     loads.iter().try_for_each(|(host, l)| l.finish(fx.hosts.host(*host))).with_context(load)?;
 
     fx.hosts.reconnect(OFFLINE_HOST)?;
-    let hint = format!("`pstorage -c {NAME} auth-node`");
+    let hint = format!("`pstorage -c {NAME} auth login`");
     fx.expect_rejection(OFFLINE_HOST, &["fs", "ls", "/"], &[&hint])?;
     fx.run_ok_with_input(OFFLINE_HOST, &["auth-node", "-P"], "another password")?;
     fx.run_ok(OFFLINE_HOST, &["fs", "ls", "/"])?;
@@ -94,6 +94,6 @@ pub(super) fn run(fx: &mut Fixture, a: &Arguments) -> Result<String> {
     }
     Ok(format!(
         "no errors on three writing hosts: certificates renewed within {renewed:.1} s, password changed \
-         within {changed:.1} s; all services restarted; the offline host was told to run `auth-node`"
+         within {changed:.1} s; all services restarted; the offline host was told to run `auth login`"
     ))
 }

@@ -126,7 +126,7 @@ case_lost-quorum() {
 	stop_mds 2 3
 	appears
 	advice=$(jq -r '.warnings[] | select(.code == "lost-quorum") | .message' status.json)
-	follow list-services | grep "$PWD/mds1"
+	follow 'service list' | grep "$PWD/mds1"
 	follow 'mdsd stop'
 	follow 'metadata recover' "DIR=$PWD/mds1"
 	follow 'mdsd start'
