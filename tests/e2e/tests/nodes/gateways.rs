@@ -78,10 +78,10 @@ fn an_earlier_guest_continues_on_the_exclusive_volumes_that_it_has_kept() -> Res
     c.sh("qemu-io -r -f raw 'nbd+unix:///v?socket=nbd.sock' -c 'read -P 2 0 4k'")?;
     open(&c, "kept")?;
     for name in ["taken", "shared"] {
-        let refusal = open(&c, name).err().with_context(|| format!("`{name}` was opened"))?;
-        ensure!(format!("{refusal:#}").contains("before the node was fenced"), "{refusal:#}");
+        ensure!(open(&c, name).is_err(), "`{name}` was opened");
+        c.sh(&format!("qemu-io -f raw 'nbd+unix:///{name}?socket=nbd.sock' -c 'write 0 4k'"))?;
     }
-    Ok(())
+    wait_for(&mut c, "nbd", "this process was running before the node was fenced", 1)
 }
 
 #[test]
