@@ -120,7 +120,10 @@ pub(crate) fn check(protocol: Protocol, name: &str, value: &str) -> Result<()> {
 /// Fails if this host has Samba, and that rejects the option.
 pub fn check_with_samba(name: &str, value: &str) -> Result<()> {
     let mut testparm = Command::new("testparm");
-    testparm.args(["--suppress-prompt", &format!("--option={name}={value}"), "/dev/null"]).stdin(Stdio::null());
+    // Its other checks fail on a host without Samba's default directories, which shares do not use.
+    testparm
+        .args(["--suppress-prompt", "--skip-logic-checks", &format!("--option={name}={value}"), "/dev/null"])
+        .stdin(Stdio::null());
     let is_rejected = testparm.output().is_ok_and(|output| !output.status.success());
     ensure_as!(InvalidInput, !is_rejected, "Samba's testparm rejects `{name} = {value}`; see smb.conf(5)");
     Ok(())
