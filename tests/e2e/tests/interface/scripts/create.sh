@@ -53,14 +53,14 @@ pstorage fs mkdir /smb
 
 # Backups
 echo backup-password | show 'backup target add' nas /srv/nas -P
-show 'backup schedule set' yearly vm /tree --exclude 'tmp-*' --every 365d --at 02:30 --keep 3,2y --metadata --rate 50M
+show 'backup schedule set' yearly vm /tree --exclude 'tmp-*' --every 365d --at 02:30 --keep 3,2y --keep-within 2d --metadata --rate 50M
 show 'backup schedule run' yearly
 show 'backup schedule pause' yearly
 show 'volume set' clone --backup-schedule yearly
 
 # Mirrors
 show 'mirror peer add' west --volumes '*' <"$OUT/peer-token"
-show 'mirror peer token' north --volumes 'db-*'
+show 'mirror peer token' north --volumes 'db-*' --quota 2T
 show 'volume import' db image --format raw
 show 'mirror add' db --name db --peer west --every 1d --rate 50M
 show 'mirror sync' db
@@ -78,6 +78,7 @@ show 'iscsi portal-add' -t store --node host1 -a 192.168.0.1
 # Shares
 show 'share add' nfs /nfs --address 192.168.0.50 --allow 192.168.0.0/24 --allow-read 192.168.0.9 --no-wait
 show 'share add' smb /smb --address 192.168.0.51 --no-wait
+pstorage share set smb --option 'veto files=/*.mp3/' >/dev/null
 echo share-password | show 'share user add' smb editor --uid 1000 --gid 1000 --groups 100 -P
 
 # Access
