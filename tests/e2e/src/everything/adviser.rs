@@ -28,6 +28,16 @@ impl Adviser {
         Adviser { conditions, ..Adviser::default() }
     }
 
+    /// An operator who knows that a server is lost does not try to start it first.
+    fn commands_of<'a>(&self, warning: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
+        let mut all = advice::commands(warning);
+        let holds = |(command, _): &(&str, _)| self.conditions.iter().any(|words| advice::has_words(command, words));
+        if all.iter().any(holds) {
+            all.retain(holds);
+        }
+        all
+    }
+
     /// Reads `status` once, runs a command that is due, and returns the warnings.
     pub fn follow(&mut self, site: &Site) -> Result<Vec<String>> {
         let console = *self.console.get_or_insert_with(|| site.pick(HOSTS));
@@ -42,7 +52,7 @@ impl Adviser {
         // No host has a spare disk for a `PATH`.
         let steps: Vec<Step> = warnings
             .iter()
-            .flat_map(|warning| advice::commands(warning))
+            .flat_map(|warning| self.commands_of(warning))
             .filter(|(command, _)| advice::is_applicable(command, self.conditions))
             .filter(|(command, _)| !advice::has_words(command, "PATH"))
             .map(|(command, host)| (command.to_owned(), host.and_then(host_named)))

@@ -75,8 +75,10 @@ pub fn replace(site: &Site, host: usize, package: &Path) -> Result<()> {
     site.with_hosts(|hosts| hosts.start(host))?;
     site.sh(host, r#"rm -r "$HOST"/{system,etc/*,data*/disk/cs,disk/mds,clock}; mount_system"#)?;
     install(site, host, package)?;
-    site.sh(host, "configure; log_in; add_disks")?;
-    start(site, host, "csd agent")?;
+    site.sh(host, "configure; log_in; start agent")?;
+    // The agent ends the fence of the old host.
+    site.retry("the new node", || site.sh(host, "pstorage fs ls /"))?;
+    site.sh(host, "add_disks; start csd")?;
     let mut adviser = Adviser::with_conditions(OLD_SERVERS_ARE_LOST);
     site.retry("the advice to add a metadata server", || {
         let warnings = adviser.follow(site)?;
