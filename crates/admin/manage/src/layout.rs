@@ -12,6 +12,7 @@ use std::fmt;
 use terminal::units;
 use types::plural;
 use types::{CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, InodeId, LayoutChange};
+use volume_admin::copy::keep_session;
 use wire::names::{FileKind, MetaOp, MetaOutcome};
 use wire::status::CsReport;
 
@@ -241,7 +242,7 @@ pub(crate) fn confirm_redundancy(
          keeps; `pstorage scrub` does that",
         plural::count(old.norm, "replica")
     ));
-    observer.confirm("Remove the other replicas?")
+    keep_session(link, || observer.confirm("Remove the other replicas?"))?
 }
 
 /// Returns a warning for each part of the new layout that the running chunk servers cannot satisfy.

@@ -111,7 +111,8 @@ impl Browser {
         loop {
             let mut bytes = Vec::new();
             self.output.read_until(0, &mut bytes)?;
-            ensure!(bytes.pop() == Some(0), "Chromium has exited; see chromium.log");
+            let log = || fs::read_to_string(self.dir.join("chromium.log")).unwrap_or_default();
+            ensure!(bytes.pop() == Some(0), "Chromium has exited: {}", log());
             let mut message: Value = serde_json::from_slice(&bytes)?;
             if message["id"] == self.last_id {
                 ensure!(message["error"].is_null(), "{method}: {}", message["error"]);

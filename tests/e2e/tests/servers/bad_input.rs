@@ -222,7 +222,7 @@ fn corrupt_repositories_are_rejected() {
     let mds: [(&str, Corruption<'_>, &[&str]); 13] = [
         ("store/super", Corruption::Flip(20, 8160), &["metadata server 1", "`super` is corrupt", peers]),
         ("store/super", Corruption::Truncate(100), &["`super` is corrupt", "too short", peers]),
-        ("store/super", Corruption::Remove, &["`super` is missing", "make-mds"]),
+        ("store/super", Corruption::Remove, &["`super` is missing", "mds create"]),
         ("store/log-00000001", Corruption::Flip(10, 8), &["`log-00000001` is corrupt at byte 0", peers]),
         (
             "store/log-00000001",

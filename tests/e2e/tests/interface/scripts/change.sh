@@ -229,6 +229,7 @@ show 'ha remove' broken
 await '[.shares[].node] | all' 'share list'
 show 'share user list' smb
 echo next-password | show 'share user password' smb editor -P
+show 'share user set' smb editor --groups 100,200
 show 'share user remove' smb editor
 show 'share set' smb --allow 192.168.0.0/24
 
@@ -254,6 +255,8 @@ await .sender 'notify list'
 ## host 1
 # The whole cluster
 show 'config list'
+show 'config get' mds.alloc.guest_reserve
+show space
 show 'event list'
 show 'host memory'
 show 'service list'

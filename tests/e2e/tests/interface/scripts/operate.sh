@@ -6,6 +6,8 @@ show 'disk add' /srv/b --yes
 show 'disk replace' /srv/b /srv/c --yes
 show 'disk remove' /srv/c
 show 'site set' a --yes
+show 'maintenance start' host1 --force
+show 'maintenance end' host1
 show shutdown --yes
 show startup
 show 'token create'
@@ -16,6 +18,8 @@ show join "$(<"$OUT/join-token")" --witness --yes
 retry prints '[.mds[] | select(.alive)] | length == 2' pstorage stat --json
 await '.sites[0] and .witnesses[0]' 'site list'
 await '.sites.sites[0]' status
+show 'site prefer' a
+show 'site prefer' --none
 show 'host list'
 repository=$(pstorage service list -M --json | jq -r '.[0].path')
 pstorage service host stop >/dev/null
