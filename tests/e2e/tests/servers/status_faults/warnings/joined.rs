@@ -156,7 +156,7 @@ fn auth_failed(c: &mut Cluster) -> Result<()> {
     c.observer = 3;
     let advice = c.appears("")?;
     // Without a terminal, the password cannot be typed at the prompt.
-    c.o.run_ok(3, &format!("echo new password | {} -P", command(&advice, "auth-node")?))?;
+    c.o.run_ok(3, &format!("echo new password | {} -P", command(&advice, "auth login")?))?;
     c.o.run_ok(3, "pstorage service host start")?;
     c.clears()
 }
