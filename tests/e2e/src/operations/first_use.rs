@@ -22,7 +22,7 @@ const NO_CLUSTER: &[Mistake] = &[
     ("pstorage-hwflush-check -s host1 -d /mnt", 1, "pstorage-hwflush-check -l"),
 ];
 const NO_KEY: &[Mistake] =
-    &[("pstorage -c mycl stat", 1, "auth-node"), ("echo guess | pstorage -c mycl auth-node -P", 1, "try again")];
+    &[("pstorage -c mycl stat", 1, "auth login"), ("echo guess | pstorage -c mycl auth-node -P", 1, "try again")];
 const BAD_ARGUMENTS: &[Mistake] = &[
     ("pstorage set-attr /mnt/mycl copies=3", 1, "replicas"),
     ("pstorage get-attr /etc", 1, "use -p"),
