@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 use terminal::units;
 use types::InodeId;
 use types::plural;
+use volume_admin::copy::keep_session;
 use wire::LeaseKind;
 use wire::details::Space;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
@@ -53,7 +54,7 @@ impl<'a> Setter<'a> {
         what: &str,
     ) -> Result<Result<(), MetaError>> {
         let (change, new) = (self.change, self.change.of(old));
-        self.check_layout(&old, &new, what)?;
+        self.check_layout(link, &old, &new, what)?;
         if let Some(file) = self.file_encoding_if(ino, is_decoded(&old, &new))? {
             check_decoding(link, (ino, &old), &new, decoding_growth(&file, &new), what)?;
         }
@@ -94,7 +95,7 @@ impl<'a> Setter<'a> {
                 let Some(entry) = entries.iter().find(|entry| entry.ino == file.ino) else { continue };
                 let (new, what) =
                     (holders::change_for(entry, self.change).of(file.layout), format!("`{}`", entry.path));
-                self.check_layout(&file.layout, &new, &what)?;
+                self.check_layout(link, &file.layout, &new, &what)?;
                 if is_decoded(&file.layout, &new) && decoding_growth(&file, &new) > 0 {
                     growth += decoding_growth(&file, &new);
                     check_decoding(link, (file.ino, &file.layout), &new, growth, &top)?;
@@ -132,7 +133,7 @@ impl<'a> Setter<'a> {
         link.drain(0).map(|()| done)
     }
 
-    fn check_layout(&mut self, old: &Layout, new: &Layout, what: &str) -> Result<()> {
+    fn check_layout(&mut self, link: &mut Link, old: &Layout, new: &Layout, what: &str) -> Result<()> {
         let Some(Encoding { scheme, .. }) = new.encoding() else { return Ok(()) };
         if old.encoding().is_none() {
             self.leader
@@ -157,7 +158,7 @@ impl<'a> Setter<'a> {
                  (REST API: allow_less_redundancy, StorageClass: allowLessRedundancy, Proxmox VE: \
                  pstorage-allow-less-redundancy)"
             );
-            self.observer.confirm(&format!("For {what}, {loss}. Continue?"))?;
+            keep_session(link, || self.observer.confirm(&format!("For {what}, {loss}. Continue?")))??;
             self.change.allows_less_redundancy = true;
         }
         Ok(())
