@@ -1,4 +1,4 @@
-//! Runs the commands that `status` prints. Nothing else repairs the cluster after a fault.
+//! Runs the commands that `status` prints.
 
 use super::layout::{HOSTS, host_named};
 use super::site::Site;

@@ -17,7 +17,7 @@ pub struct Ballast {
     /// The oldest comes first.
     files: VecDeque<String>,
     created: usize,
-    /// The percentages that were used before the faults.
+    /// The percentages that were used after each fault, before the files were adjusted.
     samples: Vec<u64>,
 }
 
@@ -25,6 +25,9 @@ impl Ballast {
     /// Adds or deletes files until the cluster is as full as it should be. All hosts must run.
     pub fn adjust(&mut self, site: &Site) -> Result<()> {
         let mut percent = percent_used(site)?;
+        if self.created > 0 {
+            self.samples.push(percent);
+        }
         if percent > *PERCENT_USED.end() {
             self.delete_oldest(site)?;
         }
@@ -36,7 +39,6 @@ impl Ballast {
             std::thread::sleep(std::time::Duration::from_secs(2));
             percent = percent_used(site)?;
         }
-        self.samples.push(percent);
         Ok(())
     }
 
@@ -60,8 +62,8 @@ impl Ballast {
         while !self.files.is_empty() {
             self.delete_oldest(site)?;
         }
-        self.samples.sort();
-        let [lowest, .., highest] = self.samples[..] else { anyhow::bail!("the space was hardly measured") };
+        let range = self.samples.iter().min().copied().zip(self.samples.iter().max());
+        let (lowest, highest) = range.context("the space was never measured")?;
         ensure!(lowest > PERCENT_USED_MIN, "only {lowest} % of the space was used");
         Ok(format!("{lowest} to {highest} % of the space was used"))
     }

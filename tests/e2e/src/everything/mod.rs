@@ -1,6 +1,6 @@
 //! Two sites with three hosts each and a witness run the packaged services. They have PostgreSQL under HA, volumes over NBD and
 //! iSCSI, snapshots, erasure coding, mounts, a share, backups and a mirror. Their disks are unequal, and more than 70 % full.
-//! One fault follows another, and only the advice of `status` repairs the cluster. The cluster must tolerate each fault, so a lost
+//! One fault follows another, and only the advice of `status` restarts a server. The cluster must tolerate each fault, so a lost
 //! write, a wrong byte, a long outage or an error on an unaffected host is a failure.
 //!
 //! The parts for `--only` are the [kinds of faults](schedule::KINDS), and the steps that happen once: `upgrade`,
