@@ -12,10 +12,9 @@ pub fn check(path: &Path, text: &str, source: &Source) -> Vec<String> {
         return Vec::new();
     }
     let names = names();
-    let lines = text.lines().zip(&source.in_test).enumerate();
-    let product = lines.filter(|(_, (line, in_test))| !**in_test && !line.trim_start().starts_with("//"));
-    product
-        .filter_map(|(index, (line, _))| Some((index + 1, find_name(line, &names)?)))
+    source
+        .product_lines(text)
+        .filter_map(|(number, line)| Some((number, find_name(line, &names)?)))
         .map(|(number, name)| format!("{}:{number}: `{name}` is an older name; use the current one", path.display()))
         .collect()
 }

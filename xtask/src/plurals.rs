@@ -36,10 +36,9 @@ pub fn check(path: &Path, text: &str, source: &Source) -> Vec<String> {
     if !path.starts_with("crates") {
         return Vec::new();
     }
-    let lines = text.lines().zip(&source.in_test).enumerate();
-    let product = lines.filter(|(_, (line, in_test))| !**in_test && !line.trim_start().starts_with("//"));
-    product
-        .filter_map(|(index, (line, _))| Some((index + 1, find_plural(line)?)))
+    source
+        .product_lines(text)
+        .filter_map(|(number, line)| Some((number, find_plural(line)?)))
         .map(|(number, noun)| format!("{}:{number}: this can print \"1 {noun}\"; use `types::plural`", path.display()))
         .collect()
 }

@@ -10,6 +10,12 @@ pub struct Source {
 }
 
 impl Source {
+    /// Returns the numbered lines of `text` that are neither comments nor part of a test.
+    pub fn product_lines<'a>(&self, text: &'a str) -> impl Iterator<Item = (usize, &'a str)> {
+        let lines = (1..).zip(text.lines()).zip(&self.in_test);
+        lines.filter(|((_, line), in_test)| !**in_test && !line.trim_start().starts_with("//")).map(|(line, _)| line)
+    }
+
     /// Scans `text`. Invalid Rust gives an arbitrary result but never a panic.
     pub fn parse(text: &str) -> Source {
         let code = blank(text);

@@ -209,7 +209,7 @@ impl<'a> Choice<'a> {
             }
         }
         self.check_unambiguous(&candidates)?;
-        let is_topmost = |path: &str| path.match_indices('/').all(|(end, _)| !newest.contains_key(&path[..end]));
+        let is_topmost = |path: &str| paths::parents(path).all(|parent| !newest.contains_key(parent));
         Ok(newest.iter().filter(|(path, _)| is_topmost(path)).map(|(path, backup)| (*path, *backup)).collect())
     }
 

@@ -13,8 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use types::InodeId;
 use types::plural;
-use volume_admin::volumes;
-use volume_admin::volumes::VolumeFile;
+use volume_admin::volumes::{self, VolumeFile};
 use wire::names::FileKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,7 +52,7 @@ impl std::fmt::Debug for ScheduleName {
 
 /// Returns the schedules that select a volume by its present name only.
 pub(crate) fn lost_by_rename(link: &mut Link, file: &VolumeFile, new_name: &str) -> anyhow::Result<Vec<String>> {
-    let assigned = volume_admin::volumes::backups::schedule(link, file.ino)?;
+    let assigned = volumes::backups::schedule(link, file.ino)?;
     let is_lost = |Schedule { name, definition, .. }: &Schedule| {
         definition.selects(&file.name) && !definition.selects(new_name) && assigned.as_ref() != Some(name)
     };
@@ -61,24 +60,28 @@ pub(crate) fn lost_by_rename(link: &mut Link, file: &VolumeFile, new_name: &str)
     Ok(listing.schedules.into_iter().filter(is_lost).map(|schedule| schedule.name).collect())
 }
 
-/// Warns of the schedules that cannot back up a directory above `path` while `path` has snapshots. A scoped key is told nothing.
-pub(crate) fn warn_of_snapshots_below(link: &mut Link, path: &str, observer: &dyn Observer) {
-    let mut warn = || {
-        let path = paths::normalize(path)?;
-        if paths::parents(&path).next().is_none() || transfer::path::attributes(link, &path)?.kind != FileKind::Dir {
-            return Ok(());
-        }
-        for Schedule { name, definition, .. } in Listing::read(&mut Leader::of(link)?)?.schedules {
-            if let Some(parent) = paths::parents(&path).find(|parent| definition.selects(parent)) {
+/// Warns of the schedules that cannot back up a directory while one of these paths below it has snapshots. A scoped key is told
+/// nothing.
+pub(crate) fn warn_of_snapshots_below(link: &mut Link, paths: &[&str], observer: &dyn Observer) {
+    let mut directories = Vec::from_iter(paths.iter().filter_map(|path| paths::normalize(path).ok()));
+    directories.retain(|path| {
+        paths::parents(path).next().is_some()
+            && transfer::path::attributes(link, path).is_ok_and(|attr| attr.kind == FileKind::Dir)
+    });
+    if directories.is_empty() {
+        return;
+    }
+    let Ok(listing) = Leader::of(link).and_then(|mut leader| Listing::read(&mut leader)) else { return };
+    for path in &directories {
+        for Schedule { name, definition, .. } in &listing.schedules {
+            if let Some(parent) = paths::parents(path).find(|parent| definition.selects(parent)) {
                 observer.warn(&format!(
                     "backup schedule `{name}` fails while `{path}` has snapshots, because it backs up `{parent}` as a whole; \
                      take the snapshots of `{parent}` instead, or let the schedule name `{parent}/*`"
                 ));
             }
         }
-        anyhow::Ok(())
-    };
-    _ = warn();
+    }
 }
 
 impl Backups<'_> {

@@ -187,7 +187,7 @@ impl Backups<'_> {
         let tops = Vec::from_iter(
             chosen.backups.keys().filter(|name| is_path(name) && !chosen.nested.contains(*name)).cloned(),
         );
-        let mut entries = self.0.with_link(|link| {
+        let (mut entries, parents) = self.0.with_link(|link| {
             let plan = |(source, backup): (String, Backup)| {
                 let is_nested = chosen.nested.contains(&source);
                 let mut destination = destination_of(&source);
@@ -201,9 +201,11 @@ impl Backups<'_> {
                 let presence = presence(link, &destination, &backup)?;
                 Ok(PlannedRestore { source, destination, backup, presence, bytes: 0, is_nested })
             };
-            chosen.backups.into_iter().map(plan).collect::<anyhow::Result<Vec<_>>>()
+            let entries = chosen.backups.into_iter().map(plan).collect::<anyhow::Result<Vec<_>>>()?;
+            let parents = missing_parents(link, &entries)?;
+            Ok((entries, parents))
         })?;
-        for parent in self.0.with_link(|link| missing_parents(link, &entries))? {
+        for parent in parents {
             chosen.warnings.push(format!(
                 "`{parent}` is not restored from a backup, so it is created for root with the mode 0755; set its owner, mode and \
                  ACL before users get access"

@@ -14,7 +14,7 @@ impl Files<'_> {
     pub fn take_snapshots(&self, names: &[SnapshotName]) -> Result<Vec<Snapshot>> {
         self.with_link(|link| {
             let taken = snapshots::take(link, names)?;
-            names.iter().for_each(|name| warn_of_snapshots_below(link, name.path, self.0.observer()));
+            warn_of_snapshots_below(link, &Vec::from_iter(names.iter().map(|name| name.path)), self.0.observer());
             Ok(taken)
         })
     }
@@ -42,7 +42,7 @@ impl Files<'_> {
         self.with_link(|link| {
             snapshots::set_schedule(link, path, interval, keep)?;
             if keep.is_some() {
-                warn_of_snapshots_below(link, path, self.0.observer());
+                warn_of_snapshots_below(link, &[path], self.0.observer());
             }
             Ok(())
         })

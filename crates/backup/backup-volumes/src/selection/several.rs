@@ -166,7 +166,7 @@ impl<'a> Selector<'a> {
     fn resolve_nested(&mut self) -> Result<BTreeSet<String>> {
         let (all, mut nested) = (self.chosen.clone(), BTreeSet::new());
         for (name, backup) in all.iter().filter(|(name, _)| is_path(name)) {
-            let parents = name.match_indices('/').filter_map(|(end, _)| all.get(&name[..end]));
+            let parents = paths::parents(name).filter_map(|parent| all.get(parent));
             match parents.map(|parent| parent.time).max() {
                 Some(time) if time < backup.time => _ = nested.insert(name.to_string()),
                 Some(_) => _ = self.chosen.remove(name),
