@@ -148,7 +148,7 @@ pub(crate) fn space_error() -> anyhow::Error {
     error_as!(
         Busy,
         "the cluster is nearly full, so the backup's snapshot would make writes fail; free some space, or accept that \
-         and run `pstorage backup create`"
+         and run `pstorage backup create NAME`"
     )
 }
 
