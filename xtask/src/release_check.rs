@@ -28,6 +28,9 @@ pub struct Options {
     /// Run the tests that have passed on this commit again. Failures stay on record
     #[arg(long)]
     restart: bool,
+    /// Rehearse with the build of `cargo xtask test`. The results are kept apart, and do not count for a release
+    #[arg(long)]
+    dev: bool,
     /// Print the results so far, and run nothing
     #[arg(long, conflicts_with = "restart")]
     status: bool,
@@ -36,8 +39,10 @@ pub struct Options {
 pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
     let commit = current_commit(root)?;
     let skipped = Vec::from_iter(soak::select(&options.skip)?.iter().map(|soak| soak.name));
-    let dir = root.join("target/release-check").join(&commit);
-    let check = Check { root, history: History::open(&dir.join("results.jsonl"))?.into(), commit, dir };
+    let (profile, suffix) = if options.dev { (Profile::Dev, "-dev") } else { (Profile::Release, "") };
+    let dir = root.join(format!("target/release-check/{commit}{suffix}"));
+    let history = History::open(&dir.join("results.jsonl"))?.into();
+    let check = Check { root, commit, profile, dir, history };
     if options.restart && check.dir.exists() {
         check.history().restart()?;
     }
@@ -58,6 +63,7 @@ pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
 struct Check<'a> {
     root: &'a Path,
     commit: String,
+    profile: Profile,
     dir: PathBuf,
     history: Mutex<History>,
 }
@@ -67,7 +73,7 @@ impl Check<'_> {
         self.require_unchanged()?;
         require_inputs(soaks)?;
         create_dir(&self.dir)?;
-        let Some(runner) = Runner::prepare(self.root, report, soaks, Form::Short, Profile::Release) else {
+        let Some(runner) = Runner::prepare(self.root, report, soaks, Form::Short, self.profile) else {
             return Ok(());
         };
         let started = AtomicUsize::new(0);
