@@ -63,9 +63,7 @@ fn find_kept_volumes(link: &mut Link, is_served: impl Fn(&str) -> bool) -> Resul
     let (own, mut kept) = (attachment::identity(link), KeptVolumes::new());
     for volume in volumes::all_volumes(&mut Leader::of(link)?)? {
         let Some(name) = String::from_utf8(volume.name).ok().filter(|name| is_served(name)) else { continue };
-        // A volume may have been deleted meanwhile.
-        let Ok(reply) = attachment::query(link, volume.ino) else { continue };
-        for writer in reply.attachment.writers().filter(|writer| writer.host == own.host) {
+        for writer in volume.attachment.writers().filter(|writer| writer.host == own.host) {
             if let WriterId::Process { boot, namespace, pid, start, .. } = writer.id
                 && (boot, namespace) == (own.boot, own.namespace)
             {
