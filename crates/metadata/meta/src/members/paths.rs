@@ -78,7 +78,8 @@ impl Paths {
             NodeId::Cs(_) => Vec::new(),
             NodeId::Mds(_) | NodeId::Client(_) => return,
         };
-        self.stalls.on_probe(cx.now, from);
+        let knows_path = probe.reached.contains(&cx.id) || probe.unreachable.contains(&cx.id);
+        self.stalls.on_probe(cx.now, from, knows_path);
         let (reached, unreachable) = (known(&probe.reached), known(&probe.unreachable));
         self.record(cx.now, from, Probe { reached, unreachable, cut_off, padding: Vec::new() });
     }

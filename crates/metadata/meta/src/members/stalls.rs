@@ -1,7 +1,7 @@
 //! Finds the paths to this server that work, but stall again and again, as they do if a network loses packets.
 //!
 //! TCP delivers the probes that a stall has held up in a burst. A sender that has paused sends only one, so it is not mistaken for
-//! a bad path.
+//! a bad path. One that has restarted sends two, but knows nothing about the path in the first.
 
 use std::collections::{BTreeMap, VecDeque};
 use types::{Nanos, NodeId};
@@ -40,7 +40,8 @@ impl Stalls {
         self.last_run = now;
     }
 
-    pub fn on_probe(&mut self, now: Nanos, from: NodeId) {
+    /// `knows_path` is true if the probe lists this server as reached or as unreachable.
+    pub fn on_probe(&mut self, now: Nanos, from: NodeId, knows_path: bool) {
         self.on_turn(now);
         let first = || Arrivals { last: now, is_after_gap: false, stalls: VecDeque::new() };
         let arrivals = self.servers.entry(from).or_insert_with(first);
@@ -49,7 +50,7 @@ impl Stalls {
             arrivals.stalls.truncate(STALLS_MIN - 1);
             arrivals.stalls.push_front(now);
         }
-        arrivals.is_after_gap = gap >= STALL_MIN && arrivals.last >= self.resumed;
+        arrivals.is_after_gap = knows_path && gap >= STALL_MIN && arrivals.last >= self.resumed;
         arrivals.last = now;
     }
 
@@ -68,7 +69,8 @@ impl Stalls {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::CsId;
+    use replica::probes::Prober;
+    use types::{CsId, MdsId};
 
     const SENDER: NodeId = NodeId::Cs(CsId(1025));
 
@@ -84,7 +86,7 @@ mod tests {
                 _ => 1,
             };
             stalls.on_turn(now);
-            (0..probes).for_each(|_| stalls.on_probe(now, SENDER));
+            (0..probes).for_each(|_| stalls.on_probe(now, SENDER, true));
         }
         stalls.unstable(Nanos::from_secs(end)).collect()
     }
@@ -93,6 +95,26 @@ mod tests {
     fn repeated_bursts_mark_a_path_for_a_while() {
         assert_eq!(run(4, false, 60), [SENDER]);
         assert_eq!(run(4, false, 160), []);
+    }
+
+    #[test]
+    fn restarts_of_the_sender_are_not_stalls() {
+        let (mut stalls, recipient) = (Stalls::default(), MdsId(1));
+        let mut prober = Prober::default();
+        for second in 1..60 {
+            let now = Nanos::from_secs(second);
+            stalls.on_turn(now);
+            if (5..8).contains(&(second % 10)) {
+                prober = Prober::default();
+                continue;
+            }
+            while prober.is_due(now) {
+                let probe = prober.begin_round(now, &[recipient]);
+                stalls.on_probe(now, SENDER, probe.reached.contains(&recipient));
+                prober.on_reply(recipient);
+            }
+        }
+        assert_eq!(stalls.unstable(Nanos::from_secs(60)).count(), 0);
     }
 
     #[test]
