@@ -178,9 +178,9 @@ messages! {
         "recovery suspended: chunk servers on {hosts:host} are offline, more than the limit of {limit} \
          (mds.wd.max_offline_cs_hosts), so their replicas are not rebuilt. Check the network, or start some of the servers";
     recovery_resumed(): RecoveryResumed, "recovery resumed: enough hosts are back online";
-    writes_lost(chunk, inode, last): Lost,
-        "chunk {chunk} of inode {inode}: all its servers lost their memory in a crash or power loss; unflushed writes after \
-         record {last} are lost";
+    writes_lost(chunk, inode, last, path): Lost,
+        "chunk {chunk} of inode {inode} (path {path}): all its servers lost their memory in a crash or power loss; any \
+         unflushed writes after record {last} are lost, and all flushed ones are kept";
     continuing_without(server): Lost,
         "an operator let chunks continue without chunk server {server}, and gave up the unflushed writes that only it may hold";
     space_low(percent, used, capacity): SpaceLow,

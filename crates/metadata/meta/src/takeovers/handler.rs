@@ -25,6 +25,8 @@ use wire::{MdsToCs, Msg, ReplicaReport};
 
 /// The number of directory entries that are examined to name a file in an event.
 const PATH_BUDGET: usize = 50_000;
+/// The same for a chunk that has lost writes. A power cut affects many chunks at once.
+const LOSS_PATH_BUDGET: usize = 2_000;
 
 /// Carries out what the takeovers decide.
 pub(crate) struct TakeoverHandler<'a> {
@@ -245,10 +247,12 @@ impl TakeoverHandler<'_> {
                         Some((written, last)) => {
                             let epoch = if cx.rules.losses_name_takeovers { epoch } else { LeaseEpoch(written.0 + 1) };
                             let change = ViewChange::Reset { survivors: add };
+                            let path = cx.state.path_of(ino, &mut { LOSS_PATH_BUDGET });
+                            let path = String::from_utf8_lossy(path.as_deref().unwrap_or(b"unknown"));
                             vec![
                                 Command::ChangeView { chunk, ver: view.ver, change },
                                 Command::Loss { chunk, epoch, written, last, time: cx.wall_time() },
-                                self.log.event_command(cx, messages::writes_lost(chunk, ino, last)),
+                                self.log.event_command(cx, messages::writes_lost(chunk, ino, last, path)),
                             ]
                         }
                         None => {
