@@ -8,14 +8,14 @@ use crate::limits::{JOIN_IDLE_TIMEOUT, JOIN_TIMEOUT};
 use crate::log::RaftLog;
 use crate::servers::{ChunkServers, would_stall};
 use crate::sessions::Sessions;
-use crate::views::Views;
+use crate::views::{Interruption, Views};
 use host::node::Effects;
 use marks::{coverage_point, invariant};
 use meta_state::{Outcome, ViewChange, ViewResult};
 use replica::sequencer::SeqOut;
-use types::{ChunkId, CsId, NodeId, View};
+use types::{ChunkId, CsId, Nanos, NodeId, View};
 use wire::meta::ViewRequest;
-use wire::{DataCtl, LeaseKind};
+use wire::{DataCtl, LeaseKind, Refusal};
 
 /// Works on the joins, and on the views and leases that they affect.
 pub(crate) struct JoinHandler<'a> {
@@ -80,7 +80,7 @@ impl JoinHandler<'_> {
     pub fn handle_message(&mut self, cs: CsId, message: DataCtl, fx: &mut Effects) {
         let now = self.cx.now;
         let mut out = SeqOut::default();
-        let chunk = match message {
+        let reply = match message {
             DataCtl::JoinState { ans: reply, copied, .. } => {
                 let Some(join) = self.joins.driven.get_mut(&reply.chunk) else { return };
                 if copied {
@@ -91,23 +91,31 @@ impl JoinHandler<'_> {
                 if !was_started && self.leases.first_waiter(join.ino).is_some() {
                     self.leases.wake(join.ino);
                 }
-                reply.chunk
+                reply
             }
             DataCtl::Ack(reply) => {
                 let Some(join) = self.joins.driven.get_mut(&reply.chunk) else { return };
                 join.seq.on_reply(cs, &reply, now, &mut out);
-                reply.chunk
+                reply
             }
             _ => return,
         };
-        self.process_output(chunk, out, fx);
+        let is_cancelled = out.view_changes.iter().any(|request| matches!(request, ViewRequest::Cancel(_)));
+        match reply.refusal.filter(|_| is_cancelled) {
+            Some(refusal) => self.cancel(reply.chunk, Interruption::Refused(refusal)),
+            None => self.process_output(reply.chunk, out, fx),
+        }
+    }
+
+    fn cancel(&mut self, chunk: ChunkId, cause: Interruption) {
+        self.joins.cancel(self.cx, self.log, self.views, chunk, cause);
     }
 
     pub(super) fn process_output(&mut self, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
         fx.send.extend(out.send.into_iter().map(|(cs, message)| (NodeId::Cs(cs), message)));
         let Some(join) = self.joins.driven.get_mut(&chunk) else { return };
         if out.fenced {
-            return self.joins.cancel(self.cx, self.log, self.views, chunk);
+            return self.cancel(chunk, Interruption::Refused(Refusal::Fenced));
         }
         for request in out.view_changes {
             match request {
@@ -137,7 +145,7 @@ impl JoinHandler<'_> {
                     );
                     return self.joins.commit(self.cx, self.log, self.views, chunk);
                 }
-                ViewRequest::Cancel(_) => return self.joins.cancel(self.cx, self.log, self.views, chunk),
+                ViewRequest::Cancel(_) => return self.cancel(chunk, Interruption::Refused(Refusal::NoReplica)),
                 _ => {}
             }
         }
@@ -149,19 +157,21 @@ impl JoinHandler<'_> {
         let mut outs = vec![];
         let mut cancel = vec![];
         for (chunk, join) in &mut self.joins.driven {
-            let lost = cannot_finish(self.cx, self.servers, join.member.cs);
-            // Without sources, the server would spend its whole recovery rate on retries.
-            let is_deleted = self.cx.state.chunk(*chunk).is_none();
-            if lost || is_deleted || now.since(join.since) >= JOIN_TIMEOUT {
-                cancel.push(*chunk);
+            let cause = match self.cx.state.chunk(*chunk) {
+                // Without sources, the server would spend its whole recovery rate on retries.
+                None => Some(Interruption::Deleted),
+                Some(_) => find_obstacle(self.cx, self.servers, join.member.cs, join.since),
+            };
+            if let Some(cause) = cause {
+                cancel.push((*chunk, cause));
                 continue;
             }
             let mut out = SeqOut::default();
             join.seq.tick(now, &mut out);
             outs.push((*chunk, out));
         }
-        for chunk in cancel {
-            self.joins.cancel(self.cx, self.log, self.views, chunk);
+        for (chunk, cause) in cancel {
+            self.cancel(chunk, cause);
         }
         for (chunk, out) in outs {
             self.process_output(chunk, out, fx);
@@ -187,9 +197,11 @@ impl JoinHandler<'_> {
             let Some(joiner) = record.view.joiner else { continue };
             let written = self.leases.writer(record.ino).is_some();
             let began = self.joins.supervise(now, record.ino, chunk, joiner).began;
-            let lost = cannot_finish(self.cx, self.servers, joiner.cs);
-            if !written && !self.can_continue(record.ino, chunk) || lost || now.since(began) >= JOIN_TIMEOUT {
-                cancel.push((chunk, record.view.ver, joiner));
+            let obstacle = find_obstacle(self.cx, self.servers, joiner.cs, began);
+            let is_stranded = !written && !self.can_continue(record.ino, chunk);
+            if let Some(cause) = obstacle.or(is_stranded.then_some(Interruption::LastRecordUnknown)) {
+                cancel.push((chunk, record.view.ver, joiner, cause));
+                let lost = cause == Interruption::ServerUnavailable;
                 // A writer that has yet to declare its lease knows the last record.
                 let has_no_writer = are_leases_declared && !written;
                 if has_no_writer && !lost && !self.leases.is_last_known(record.ino, chunk) {
@@ -218,13 +230,18 @@ impl JoinHandler<'_> {
         for ino in recall {
             self.leases.recall_all(self.cx, ino);
         }
-        for (chunk, ver, joiner) in cancel {
+        for (chunk, ver, joiner, cause) in cancel {
+            self.views.interruptions.record(now, chunk, cause);
             self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(joiner));
         }
     }
 }
 
-/// Whether the joins on a server are pointless. A partial replica on a full one would only hold space that guests need.
-fn cannot_finish(cx: &Context, servers: &ChunkServers, cs: CsId) -> bool {
-    servers.is_dead(cx, cs) || servers.is_leaving(cs) || servers.is_out_of_space(cs)
+/// Returns why a join on the server `cs`, which last made progress at `since`, cannot finish.
+fn find_obstacle(cx: &Context, servers: &ChunkServers, cs: CsId, since: Nanos) -> Option<Interruption> {
+    // A partial replica on a full server would only hold space that guests need.
+    if servers.is_dead(cx, cs) || servers.is_leaving(cs) || servers.is_out_of_space(cs) {
+        return Some(Interruption::ServerUnavailable);
+    }
+    (cx.now.since(since) >= JOIN_TIMEOUT).then_some(Interruption::TimedOut)
 }

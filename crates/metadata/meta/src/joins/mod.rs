@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::fences::Fences;
 use crate::log::{OnApply, RaftLog};
 use crate::servers::Server;
-use crate::views::Views;
+use crate::views::{Interruption, Views};
 use marks::coverage_point;
 use meta_state::{ChunkRecord, ViewChange};
 use replica::sequencer::Sequencer;
@@ -121,11 +121,11 @@ impl Joins {
     /// Cancels the joins that the leader drives in a file.
     pub fn cancel_in_file(&mut self, cx: &Context, log: &mut RaftLog, views: &mut Views, ino: InodeId) {
         for chunk in self.of_file(ino).map(|(chunk, _)| chunk).collect::<Vec<_>>() {
-            self.cancel(cx, log, views, chunk);
+            self.cancel(cx, log, views, chunk, Interruption::Writer);
         }
     }
 
-    fn cancel(&mut self, cx: &Context, log: &mut RaftLog, views: &mut Views, chunk: ChunkId) {
+    fn cancel(&mut self, cx: &Context, log: &mut RaftLog, views: &mut Views, chunk: ChunkId, cause: Interruption) {
         let Some(ChunkRecord { view, .. }) = cx.state.chunk(chunk) else {
             coverage_point!("views.cut-while-joining");
             // The file was removed or truncated in the meantime.
@@ -134,6 +134,7 @@ impl Joins {
         match view.joiner {
             _ if views.is_changing(chunk) => {}
             Some(joiner) => {
+                views.interruptions.record(cx.now, chunk, cause);
                 let then = OnApply::JoinCancelled { chunk };
                 views.propose_change_then(cx, log, chunk, view.ver, ViewChange::JoinCancel(joiner), then);
             }

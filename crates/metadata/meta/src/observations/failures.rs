@@ -52,10 +52,11 @@ impl Failures {
         self.takeovers.insert(chunk, Streak { since, failures, cause: Some(cause) });
     }
 
-    /// A new replica of `chunk` is about to be copied.
-    pub fn resync_started(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
+    /// A new replica of `chunk` is about to be copied. `cause` has ended the previous attempt.
+    pub fn resync_started(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>, cause: Option<&'static str>) {
         let previous = self.resyncs.get(&chunk).filter(|c| c.members == members);
-        let streak = previous.map_or(Streak::new(now), |c| Streak { failures: c.streak.failures + 1, ..c.streak });
+        let streak =
+            previous.map_or(Streak::new(now), |c| Streak { failures: c.streak.failures + 1, cause, ..c.streak });
         self.resyncs.insert(chunk, Resync { streak, members, last_active: now });
     }
 
@@ -104,6 +105,16 @@ mod tests {
     }
 
     #[test]
+    fn a_failing_resync_has_the_cause_of_its_latest_failure() {
+        let mut f = Failures::default();
+        for (second, cause) in [(0, None), (5, Some("full")), (10, None), (15, Some("takeover"))] {
+            f.resync_started(Nanos::from_secs(second), CHUNK, Vec::new(), cause);
+        }
+        let causes = Vec::from_iter(f.failing_resyncs(Nanos::from_secs(20)).map(|(_, streak)| streak.cause));
+        assert_eq!(causes, [Some("takeover")]);
+    }
+
+    #[test]
     fn a_resync_is_reported_until_it_succeeds_or_is_abandoned() {
         let at = Nanos::from_secs;
         let members = |n: u32| (0..n).map(|i| Member::new(CsId(1025 + i), ReplicaId(i + 1))).collect::<Vec<_>>();
@@ -111,7 +122,7 @@ mod tests {
             [(40, 2, true, 1), (40, 2, false, 1), (60, 2, false, 0), (31, 3, false, 0)]
         {
             let mut f = Failures::default();
-            (0..4).for_each(|n| f.resync_started(at(10 * n), CHUNK, members(2)));
+            (0..4).for_each(|n| f.resync_started(at(10 * n), CHUNK, members(2), None));
             f.retain_resyncs(at(second), |_| Some((members(now_has), active)));
             assert_eq!(f.failing_resyncs(at(second)).count(), reported, "at {second} s with {now_has} members");
         }

@@ -112,9 +112,10 @@ impl Observations {
         self.failures.takeover_failed(now, chunk, failures, cause);
     }
 
-    /// Records that a new replica of a chunk with these members is about to be copied.
-    pub fn record_resync(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>) {
-        self.failures.resync_started(now, chunk, members);
+    /// Records that a new replica of a chunk with these members is about to be copied. `cause` has ended the previous
+    /// attempt.
+    pub fn record_resync(&mut self, now: Nanos, chunk: ChunkId, members: Vec<Member>, cause: Option<&'static str>) {
+        self.failures.resync_started(now, chunk, members, cause);
     }
 
     /// Drops the failures of tasks that have ended. `takeovers` are the chunks whose takeover has started and not

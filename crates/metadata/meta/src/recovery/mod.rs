@@ -24,7 +24,7 @@ use crate::observations::Observations;
 use crate::servers::ChunkServers;
 use crate::sessions::Sessions;
 use crate::takeovers::Takeovers;
-use crate::views::Views;
+use crate::views::{Interruption, Views};
 use host::node::Effects;
 use jobs::Jobs;
 use meta_state::ViewChange;
@@ -149,7 +149,8 @@ impl RecoveryHandler<'_> {
         }
         for (chunk, ver, to) in plan.joins {
             if let Some(record) = cx.state.chunk(chunk) {
-                self.observations.record_resync(cx.now, chunk, record.view.members);
+                let cause = self.views.interruptions.take(chunk).map(Interruption::describe);
+                self.observations.record_resync(cx.now, chunk, record.view.members, cause);
                 // The server's inventory described an earlier replica, which this join replaces.
                 if cx.rules.suspicions_end {
                     self.servers.clear_unusable(to, chunk);

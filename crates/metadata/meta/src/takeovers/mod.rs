@@ -15,7 +15,7 @@ use crate::hold::Hold;
 use crate::joins::Joins;
 use crate::leases::Leases;
 use crate::limits::{DELAYED_TAKEOVERS_MAX, TAKEOVERS_MAX, TICK, takeovers_max};
-use crate::views::Views;
+use crate::views::{Interruption, Views};
 use marks::{coverage_point, invariant};
 use parking::Stopped;
 use queue::TakeoverQueue;
@@ -243,6 +243,9 @@ impl Takeovers {
             // The takeover must start from the view that results from the pending change.
             self.delayed.insert(chunk, DelayedTakeover { ino: record.ino, at: now + TICK, restarts, retry });
             return;
+        }
+        if record.view.joiner.is_some() {
+            views.interruptions.record(now, chunk, Interruption::Takeover);
         }
         joins.abandon(chunk);
         let epoch = leases.mint();

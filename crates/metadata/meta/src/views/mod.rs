@@ -2,8 +2,10 @@
 //! `docs/internals/protocols/replication.md`.
 
 mod full_members;
+mod interruptions;
 mod requests;
 
+pub(crate) use interruptions::Interruption;
 pub(crate) use requests::ViewHandler;
 
 use crate::chunk_set::ChunkSet;
@@ -11,6 +13,7 @@ use crate::context::Context;
 use crate::limits::COMPLAINT_TTL;
 use crate::log::{OnApply, RaftLog};
 use full_members::FullMembers;
+use interruptions::Interruptions;
 use marks::{coverage_point, invariant};
 use meta_state::{Command, ViewChange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +38,7 @@ pub(crate) struct Views {
     /// Members to drop unless they reply during the takeover of their chunk.
     unwanted: BTreeSet<(ChunkId, Member)>,
     pub full_members: FullMembers,
+    pub interruptions: Interruptions,
     /// The last members of their sites that a takeover was recently started to replace, and when.
     to_replace: BTreeMap<(ChunkId, Member), Nanos>,
 }
@@ -88,6 +92,7 @@ impl Views {
     /// Removes complaints that were not repeated in time.
     pub fn expire_complaints(&mut self, cx: &Context) {
         let now = cx.now;
+        self.interruptions.expire(now);
         self.to_replace.retain(|_, since| now.since(*since) < REPLACEMENT_TTL);
         let before = self.complaints.len();
         self.complaints.retain(|_, complaint| now.since(complaint.newest) <= COMPLAINT_TTL);

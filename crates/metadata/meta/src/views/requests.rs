@@ -1,6 +1,6 @@
 //! The requests of lease holders to add, cancel or drop a member.
 
-use super::{Complaint, Views};
+use super::{Complaint, Interruption, Views};
 use crate::context::Context;
 use crate::fences::Fences;
 use crate::leases::Leases;
@@ -60,6 +60,7 @@ impl ViewHandler<'_> {
                 self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCommit(member));
             }
             ViewRequest::Cancel(member) if view.joiner == Some(member) => {
+                self.views.interruptions.record(self.cx.now, chunk, Interruption::Holder);
                 self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(member))
             }
             ViewRequest::Drop(member, DropReason::Late) if view.has(member) => {

@@ -1,0 +1,62 @@
+//! Remembers why joins have ended without a new member, so that `status` can name the cause when that repeats.
+
+use std::collections::BTreeMap;
+use types::{ChunkId, Nanos};
+use wire::Refusal;
+
+/// A join that is not repeated within this time does not count as failing.
+const TTL: Nanos = Nanos::from_secs(15);
+
+/// Why a join has ended without a new member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Interruption {
+    /// The joining replica's server has refused a request of the leader.
+    Refused(Refusal),
+    /// The lease holder has cancelled the join, after a refusal.
+    Holder,
+    /// The joining replica's server is dead, leaving or full.
+    ServerUnavailable,
+    TimedOut,
+    /// The last record is unknown, because a writer has not returned its lease.
+    LastRecordUnknown,
+    Writer,
+    Takeover,
+    Deleted,
+}
+
+impl Interruption {
+    pub fn describe(self) -> &'static str {
+        match self {
+            Interruption::Refused(Refusal::NoSpace) => "the new replica's disk is full",
+            Interruption::Refused(Refusal::Failed) => "the new replica's disk has failed",
+            Interruption::Refused(Refusal::Fenced) => "the new replica's server has seen a newer lease",
+            Interruption::Refused(Refusal::Unclean | Refusal::BadCrc) => "the new replica is damaged",
+            Interruption::Refused(_) => "the new replica has missed writes",
+            Interruption::Holder => "the new replica's server has refused the client that writes the file",
+            Interruption::ServerUnavailable => "the new replica's server is down, full or being removed",
+            Interruption::TimedOut => "the copy has made no progress",
+            Interruption::LastRecordUnknown => "the client that wrote the file has lost its lease",
+            Interruption::Writer => "a client has begun to write the file",
+            Interruption::Takeover => "a takeover of the chunk has interrupted the copy",
+            Interruption::Deleted => "the chunk was deleted",
+        }
+    }
+}
+
+/// The latest interruption of each chunk's join. The limit on joins and [`TTL`] bound their number.
+#[derive(Default)]
+pub(crate) struct Interruptions(BTreeMap<ChunkId, (Nanos, Interruption)>);
+
+impl Interruptions {
+    pub fn record(&mut self, now: Nanos, chunk: ChunkId, cause: Interruption) {
+        self.0.insert(chunk, (now, cause));
+    }
+
+    pub fn take(&mut self, chunk: ChunkId) -> Option<Interruption> {
+        self.0.remove(&chunk).map(|(_, cause)| cause)
+    }
+
+    pub fn expire(&mut self, now: Nanos) {
+        self.0.retain(|_, (at, _)| now.since(*at) < TTL);
+    }
+}
