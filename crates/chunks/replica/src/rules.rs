@@ -173,6 +173,8 @@ marks::switches! {
     written_files_checked_at_once,
     /// A server whose unclean replicas have left their views does not have all its chunks taken over again and again.
     full_checks_are_rare,
+    /// Those checks leave out the chunks that are being copied from a clean replica, because a takeover restarts the copy.
+    checks_spare_joins,
     /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
     /// read it.
     layouts_wait_for_readers,

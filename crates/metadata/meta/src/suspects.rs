@@ -24,6 +24,8 @@ const SPECULATIVE_SCAN_BATCH: usize = 1024;
 enum Cause {
     /// The server reports unclean replicas.
     Unclean,
+    /// It still reports some after a check of all its chunks.
+    StillUnclean,
     /// Its members are unusable, or have missed a takeover.
     Unusable,
 }
@@ -110,8 +112,21 @@ impl SuspectHandler<'_> {
                 continue;
             }
             self.budget.charge(2);
-            self.leases.mark_suspect_in_background(self.cx, chunk);
+            if cause != Cause::StillUnclean || !self.is_copied_from_clean_replica(chunk) {
+                self.leases.mark_suspect_in_background(self.cx, chunk);
+            }
         }
+    }
+
+    /// Whether the chunk has a join that can finish. A takeover would restart it, and the next check comes soon enough.
+    fn is_copied_from_clean_replica(&self, chunk: ChunkId) -> bool {
+        let Some(view) = self.cx.state.chunk(chunk).map(|record| record.view) else { return false };
+        let is_clean = |cs: CsId| {
+            self.servers.is_running(self.cx, cs) && self.servers.get(cs).is_some_and(|server| server.space.unclean == 0)
+        };
+        view.joiner.is_some()
+            && view.members.iter().any(|member| is_clean(member.cs))
+            && self.cx.rules.checks_spare_joins
     }
 
     /// Follows up on a heartbeat that reports `unclean` replicas, and chunks with stale `tails`.
@@ -143,7 +158,8 @@ impl SuspectHandler<'_> {
             return;
         }
         if checks.is_full_check_due(now, cx.state.replicas_on(cs)) || !cx.rules.full_checks_are_rare {
-            return self.check_all_chunks(cs);
+            let cause = if checks.has_risen { Cause::Unclean } else { Cause::StillUnclean };
+            return self.mark_all_chunks(cause, cs);
         }
         checks.last = now;
         self.mark_many(Cause::Unusable, cs, self.unusable_on(cs).collect());
@@ -152,10 +168,14 @@ impl SuspectHandler<'_> {
     /// Schedules a takeover of every chunk on a server. After a loss of memory, nothing else would detect a replica that has
     /// vanished without a trace.
     pub fn check_all_chunks(&mut self, cs: CsId) {
+        self.mark_all_chunks(Cause::Unclean, cs);
+    }
+
+    fn mark_all_chunks(&mut self, cause: Cause, cs: CsId) {
         let Some(server) = self.servers.get(cs) else { return };
         let (now, unclean) = (self.cx.now, server.space.unclean);
         self.marking.checks.insert(cs, Checks { last: now, last_full: now, unclean, has_risen: false });
-        self.mark_many(Cause::Unclean, cs, self.cx.state.chunks_on(cs, ChunkId::NONE).collect());
+        self.mark_many(cause, cs, self.cx.state.chunks_on(cs, ChunkId::NONE).collect());
     }
 
     fn unusable_on(&self, cs: CsId) -> impl Iterator<Item = ChunkId> {

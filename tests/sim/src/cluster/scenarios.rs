@@ -341,6 +341,7 @@ pub const MUTANT_SCENARIOS: &[(&str, &str)] = &[
     ("large_files_checked_in_batches", "large-file-snapshot-with-a-dead-server"),
     ("written_files_checked_at_once", "large-file-size-after-a-power-cut"),
     ("full_checks_are_rare", "large-file-beside-a-stale-replica"),
+    ("checks_spare_joins", "slow-resyncs-after-a-power-loss"),
     ("fence_waits", "fence-before-read-leases-expire"),
     ("promises", "member-replaced-during-reads"),
     ("joiner_counts", "join-commit-unseen-by-holder"),

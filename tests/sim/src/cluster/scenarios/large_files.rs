@@ -9,7 +9,7 @@ use crate::world::{MS, S, Verdict};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
-use wire::{FromMds, MdsToCs, Msg, ToMds};
+use wire::{DataCtl, FromMds, MdsToCs, Msg, ToMds};
 
 /// The large file. The checkers do not interpret its blocks.
 const FILE: u32 = 5;
@@ -57,6 +57,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "large-file-beside-a-stale-replica",
             "an unclean replica has left its view and waits for a resync: the server's other chunks are checked only once",
             stale_replica_stays as Script,
+        ),
+        (
+            "slow-resyncs-after-a-power-loss",
+            "a server's unclean replicas wait for their turn: the checks of that server do not restart its running resyncs",
+            slow_resyncs_continue as Script,
         ),
         (
             "large-file-with-a-dead-server",
@@ -274,6 +279,44 @@ fn stale_replica_stays(mutant: Option<&str>) -> Result<(), String> {
     let count = u64::from(takeovers.get());
     ensure((CHUNKS - 1..CHUNKS * 3 / 2).contains(&count), format!("{count} takeovers have checked {CHUNKS} chunks"))?;
     c.admin(AdminOp::PauseReplication(false))?;
+    c.driver.finish()
+}
+
+fn slow_resyncs_continue(mutant: Option<&str>) -> Result<(), String> {
+    /// More than one disk resyncs at once.
+    const STALE_CHUNKS: u64 = 40;
+    let mut c = setup_with(ClusterConfig { servers: 3, ..ClusterConfig::default() }, mutant)?;
+    let (writer, server) = (c.clients[0], server_beside_leader(&mut c)?);
+    let host = c.driver.world.slot(server).host;
+    let write_all = |c: &mut Fixture| {
+        (0..STALE_CHUNKS).try_for_each(|chunk| c.driver.bytes(writer, FILE, write_to(chunk)).map(drop))
+    };
+    write_all(&mut c)?;
+    c.driver.flush(writer, FILE)?;
+    // These writes make the replicas unclean, and those after the power loss make them leave their views.
+    write_all(&mut c)?;
+    c.driver.power_off(&[host], Tear::None);
+    write_all(&mut c)?;
+    c.driver.flush(writer, FILE)?;
+    let (joins, is_slow) = (Rc::new(RefCell::new(BTreeSet::new())), Rc::new(Cell::new(true)));
+    let (seen, is_dropping) = (joins.clone(), is_slow.clone());
+    c.driver.rule(move |m| match m.msg {
+        Msg::Data(DataCtl::JoinStart { req, .. }) => {
+            seen.borrow_mut().insert((req.chunk, req.replica));
+            Verdict::Pass
+        }
+        Msg::Data(DataCtl::ChunkState(_)) if m.from == server && is_dropping.get() => Verdict::Drop,
+        _ => Verdict::Pass,
+    });
+    c.driver.world.power_on(host);
+    // The first check has then ended, and the second has not begun.
+    c.driver.run_for(3 * S);
+    joins.borrow_mut().clear();
+    c.driver.run_for(20 * S);
+    let attempts = joins.borrow().len();
+    let chunks = BTreeSet::from_iter(joins.borrow().iter().map(|(chunk, _)| *chunk)).len();
+    ensure(chunks > 0 && attempts == chunks, format!("{attempts} joins have started on {chunks} chunks"))?;
+    is_slow.set(false);
     c.driver.finish()
 }
 
