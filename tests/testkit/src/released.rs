@@ -3,6 +3,7 @@
 use crate::tools::{self, run_in};
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The commit of release 0.1.0, which is at feature level 1.
 pub const FIRST_RELEASE: &str = "a4571e1";
@@ -45,14 +46,11 @@ fn build_in(dir: PathBuf, commit: &str, profile: &str, programs: &[&str]) -> Res
         return Ok(dir);
     }
     let source = unpack(commit, &dir)?;
-    let mut build = tools::cargo();
-    build
-        .args(["build", "--profile", profile, "--locked", "--workspace"])
-        .current_dir(&source)
-        .env("CARGO_INCREMENTAL", "0");
+    let mut build = cargo_in(&source);
+    build.args(["build", "--profile", profile, "--locked", "--workspace"]).env("CARGO_INCREMENTAL", "0");
     build.args(TEST_PROFILE_SETTINGS.map(|setting| format!("--config=profile.{TEST_PROFILE}.{setting}")));
     build.args(programs.iter().flat_map(|program| ["--bin", program]));
-    let status = build.env("CARGO_TARGET_DIR", source.join("target")).status().context("failed to run cargo")?;
+    let status = build.status().context("failed to run cargo")?;
     ensure!(status.success(), "building commit {commit} failed with {status}");
     for program in programs {
         std::fs::rename(source.join("target").join(profile).join(program), dir.join(program))?;
@@ -69,14 +67,23 @@ pub fn package(commit: &str) -> Result<PathBuf> {
         return Ok(package);
     }
     let source = unpack(commit, &dir)?;
-    let mut build = tools::cargo();
-    build.args(["xtask", "deb", "--program"]).arg(program).current_dir(&source);
-    let output = build.env("CARGO_TARGET_DIR", source.join("target")).output().context("failed to run cargo")?;
+    let mut build = cargo_in(&source);
+    build.args(["xtask", "deb", "--program"]).arg(program);
+    let output = build.output().context("failed to run cargo")?;
     ensure!(output.status.success(), "packaging commit {commit} failed: {}", String::from_utf8_lossy(&output.stderr));
     let paths = String::from_utf8_lossy(&output.stdout);
     std::fs::rename(paths.lines().last().context("`cargo xtask deb` printed no package path")?, &package)?;
     std::fs::remove_dir_all(&source)?;
     Ok(package)
+}
+
+/// Returns a command that runs cargo in the tree of an earlier release.
+fn cargo_in(source: &Path) -> Command {
+    let mut cargo = tools::cargo();
+    cargo.current_dir(source).env("CARGO_TARGET_DIR", source.join("target"));
+    // A newer compiler has more lints, and a release that denies them can no longer be changed.
+    cargo.env("RUSTFLAGS", "--cap-lints=allow");
+    cargo
 }
 
 /// Extracts the tree of `commit` below `dir`, and returns its root.

@@ -231,4 +231,5 @@ fn the_list_of_jobs_shows_state_progress_and_last_error() {
     c.advance(200);
     let error = c.job("replicate").last_error.expect("the copy keeps failing");
     assert_eq!(error.message, c.failing[0].detail);
+    assert!(error.message.ends_with("the copy has made no progress"), "{}", error.message);
 }

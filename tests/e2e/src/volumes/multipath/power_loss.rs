@@ -1,6 +1,6 @@
 //! Cuts the power of the whole cluster just after a reservation with APTPL, and a flush through the other path.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -37,6 +37,12 @@ fn start(cluster: &PowerLossCluster, dir: &Path, portals: [SocketAddr; 2]) -> Re
     Ok(processes)
 }
 
+/// Removes the gateways' records, which a reboot would invalidate. They would refuse this process, because it is older than the fence.
+fn forget_fences(cluster: &PowerLossCluster) -> Result<()> {
+    let records = Path::new("/etc/pstorage/clusters").join(cluster.dev().name()).join("fenced");
+    std::fs::remove_dir_all(&records).with_context(|| format!("failed to remove `{}`", records.display()))
+}
+
 pub fn run(product: &Product, dir: &Path, seed: u64) -> Result<String> {
     let mut cluster = PowerLossCluster::new(product, dir, "flush", seed)?;
     cluster.dev().wait_healthy(TIMEOUT)?;
@@ -60,6 +66,7 @@ pub fn run(product: &Product, dir: &Path, seed: u64) -> Result<String> {
         processes.iter_mut().try_for_each(|process| process.signal(Signal::SIGSTOP))?;
         cluster.power_loss(&PowerLossCluster::all())?;
         processes.clear();
+        forget_fences(&cluster)?;
         cluster.start_all()?;
         processes = start(&cluster, dir, portals)?;
 
