@@ -268,9 +268,39 @@ impl Case {
             Effect::Forgets => *time == DIRECTORY,
             _ => *time != OLD || operation != Operation::Forget,
         });
+        let rebuilds_index = script.lines.iter().any(|line| *line == "recover" || line.contains("index"));
+        if has_lost_lock && operation == Operation::Prune && rebuilds_index && !is_lossy {
+            self.check_repeated_prune();
+        }
         self.check(&required, is_lossy);
         if has_lost_lock && !is_lossy {
             self.workspace.restic.run(&["check", "--read-data", "--no-lock"]);
+        }
+    }
+
+    /// Without the lock, restic can index packs whose deletion has already been requested, and revive the forgotten backup from
+    /// them. No backup of ours may depend on those packs, and the next prune must remove them from the index.
+    fn check_repeated_prune(&self) {
+        self.forget_snapshots_of_restic();
+        let repository = &open(self.workspace.target());
+        self.check_new_backups(repository);
+        let report = repository.verify(Depth::Structure, &Unmonitored).unwrap();
+        assert!(report.unrestorable.is_empty(), "{report:?}");
+        repository.prune(0, &Unmonitored).unwrap();
+    }
+
+    fn check_new_backups(&self, repository: &Repository) {
+        for time in [CURRENT, CHANGED, DIRECTORY] {
+            self.restore(repository, self.back_up(repository, time).unwrap(), time).unwrap();
+        }
+    }
+
+    fn forget_snapshots_of_restic(&self) {
+        let ours = list(&self.repository).unwrap();
+        for object in self.workspace.objects("snapshots") {
+            if !ours.iter().any(|backup| object.ends_with(&backup.id.to_string())) {
+                std::fs::remove_file(self.workspace.root().join(object)).unwrap();
+            }
         }
     }
 
@@ -278,9 +308,7 @@ impl Case {
         let repository = &open(self.workspace.target());
         let earlier = list(repository).unwrap();
         // The new backups come first, because a failed restore would warn them of the damage.
-        for time in [CURRENT, CHANGED, DIRECTORY] {
-            self.restore(repository, self.back_up(repository, time).unwrap(), time).unwrap();
-        }
+        self.check_new_backups(repository);
         for time in required {
             assert!(earlier.iter().any(|backup| backup.time.as_second() == *time), "backup {time} has disappeared");
         }
