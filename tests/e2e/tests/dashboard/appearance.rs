@@ -53,10 +53,12 @@ pub fn capture(b: &mut Browser, name: &str) -> Result<()> {
 }
 
 fn capture_pages(b: &mut Browser, state: &str) -> Result<()> {
+    let mut problems = Vec::new();
     for (page, texts) in PAGES {
         b.go(page).and_then(|()| b.shows(texts)).with_context(|| format!("{state}: {page}"))?;
-        capture(b, &format!("{state}-{page}"))?;
+        problems.extend(capture(b, &format!("{state}-{page}")).err().map(|error| format!("{error:#}")));
     }
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }
 
