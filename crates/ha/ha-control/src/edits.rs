@@ -2,7 +2,7 @@
 
 use crate::present;
 use crate::store::{Draft, Store};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use ha::Situation;
 use ha::documents::Request;
 use ha_policy::model::{
@@ -11,7 +11,7 @@ use ha_policy::model::{
 };
 use ha_policy::scenario::Simulation;
 use session::error::{ErrorKind, OrError};
-use session::{bail_as, ensure_as};
+use session::{bail_as, ensure_as, error_as};
 
 /// The meta attributes with which a service moves after three failures within a minute.
 pub const FAILURE_POLICY: [(&str, &str); 2] = [("migration-threshold", "3"), ("failure-timeout", "60s")];
@@ -107,7 +107,7 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     status.service_of(&id).map_or(Ok(()), crate::operations::ensure_managed)?;
     let nodes = status.nodes;
     if let Some(target) = nodes.iter().find(|other| Some(&other.name) == node.as_ref() && other.state() != "online") {
-        bail!("the state of {} is `{}`; choose a node that is online", target.name, target.state());
+        bail_as!(Busy, "the state of {} is `{}`; choose a node that is online", target.name, target.state());
     }
     let is_own = |request: &Request| matches!(request, Request::Move { resource, .. } if *resource == id);
     draft.requests.open.retain(|_, request| !is_own(request));
@@ -116,7 +116,7 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
 
     let situation = Situation::new(&view, &view.orders);
     if let Some(node) = situation.awaited_node(&id) {
-        bail!("{id} could not start again, because the state of {node} is unknown; see `pstorage ha status`");
+        bail_as!(Busy, "{id} could not start again, because the state of {node} is unknown; see `pstorage ha status`");
     }
     let mut simulation = Simulation::new(situation.cluster, present(), None);
     simulation.set_quorum(true);
@@ -125,7 +125,7 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
         Some((plan.current.first().map(|at| at.node.clone()), plan.target.map(|at| at.node)))
     };
     let Some((Some(current), _)) = place(&simulation) else {
-        bail!("{id} is not running; start it with `pstorage ha start {id}`")
+        bail_as!(Busy, "{id} is not running; start it with `pstorage ha start {id}`")
     };
     let mut moved = simulation.clone();
     match &node {
@@ -135,14 +135,19 @@ pub fn request_move(draft: &mut Draft, id: &str, node: Option<&str>) -> Result<S
     let target = place(&moved).and_then(|(_, target)| target);
     let target = target.filter(|target| node.as_ref().map_or(*target != current, |node| target == node));
     let wanted = node.as_deref().unwrap_or("another node");
-    let target = target.with_context(|| format!("{id} cannot run on {wanted}; see `pstorage ha explain {id}`"))?;
+    let target =
+        target.ok_or_else(|| error_as!(Busy, "{id} cannot run on {wanted}; see `pstorage ha explain {id}`"))?;
     if let Some(point) = view.nodes.get(&target).and_then(|node| node.report.attributes.get(ha::documents::DEAD_MOUNT))
     {
-        bail!("the mount on `{point}` is dead on {target}; mount it again or unmount it there, or choose another node");
+        bail_as!(
+            Busy,
+            "the mount on `{point}` is dead on {target}; mount it again or unmount it there, or choose another node"
+        );
     }
     moved.settle();
     moved.cluster.configuration = simulation.cluster.configuration;
-    ensure!(
+    ensure_as!(
+        Busy,
         place(&moved).is_some_and(|(_, next)| next.as_ref() == Some(&target)),
         "{id} would leave {target} again at once, because it prefers another node; raise its resource-stickiness, or \
          put that node in standby"
@@ -167,7 +172,8 @@ pub fn request_probes(draft: &mut Draft, mut primitives: Vec<String>, node: Opti
     let node = node.map(|name| find_node(&mut draft.configuration, name).map(|node| node.name.clone())).transpose()?;
     primitives.sort();
     primitives.dedup();
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         ha::fits_into_plan(&primitives, if node.is_some() { 1 } else { draft.view.nodes.len() }),
         "that is too much for one cleanup; name a resource or a node"
     );

@@ -144,6 +144,7 @@ impl NewService {
             add("vip", index, Builtin::Address, &[("ip", &ip.to_string()), ("cidr_netmask", &length.to_string())], 20);
         }
         if let Some((program, arguments)) = self.command.split_first() {
+            ensure_as!(InvalidInput, !program.is_empty(), "the name of the program is empty");
             ensure_as!(
                 InvalidInput,
                 program.starts_with('/') || !program.contains('/'),

@@ -4,14 +4,14 @@
 
 use crate::store::{Draft, Store};
 use crate::{edits, restart};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use ha::Situation;
 use ha::status::{Code, Failure, Service, State, Status};
 use ha_policy::Explanation;
 use ha_policy::model::{Cluster, Resource, Role, set_value};
 use ha_policy::scenario::Simulation;
 use session::cluster::ClusterSpec;
-use session::{ensure_as, error_as};
+use session::{bail_as, ensure_as, error_as};
 use std::time::Duration;
 use warning_codes::WarningCode;
 
@@ -42,7 +42,8 @@ pub fn is_unmanaged(service: &Service) -> bool {
 }
 
 pub fn ensure_managed(service: &Service) -> Result<()> {
-    ensure!(
+    ensure_as!(
+        Busy,
         !is_unmanaged(service),
         "{} is not managed; see the attributes is-managed, maintenance and maintenance-mode",
         service.name
@@ -97,7 +98,7 @@ pub fn outcome(
                     describe_failure(failure)
                 )
             });
-        bail!("the change is saved, but the state of {id} is `{}`: {cause}", state.name());
+        bail_as!(Busy, "the change is saved, but the state of {id} is `{}`: {cause}", state.name());
     }
     Ok(Outcome { state, nodes: nodes.clone(), service: service.clone() })
 }
@@ -136,7 +137,8 @@ pub fn remove(store: &mut Store, name: &str, wait: Option<Duration>) -> Result<b
     {
         before.service_of(name).map_or(Ok(()), ensure_managed)?;
         store.edit(&format!("{name} is about to be removed"), |draft| edits::set_role(draft, name, Role::Stopped))?;
-        ensure!(
+        ensure_as!(
+            Busy,
             !is_active(&settle(store, Some(name), wait)?),
             "{name} has not stopped, and was not removed; see `pstorage ha status`, or remove it with --no-wait"
         );
@@ -154,7 +156,7 @@ pub fn request_move(store: &mut Store, name: &str, node: Option<&str>) -> Result
 pub fn check_arrival(store: &Store, name: &str, node: &str) -> Result<()> {
     let has_arrived =
         store.status().service_of(name).is_some_and(|service| service.nodes.iter().any(|own| own == node));
-    ensure!(has_arrived, "{name} did not stay on {node}; see `pstorage ha history {name}`");
+    ensure_as!(Busy, has_arrived, "{name} did not stay on {node}; see `pstorage ha history {name}`");
     Ok(())
 }
 

@@ -4,11 +4,12 @@
 
 use crate::store::{Draft, Store};
 use crate::{bans, edits, operations, present};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use ha::documents::Request;
 use ha::status::{Kind, Service, Status};
 use ha_policy::model::{AttributeSet, Configuration, Resource, Role, Rule, Score, Timestamp};
 use ha_policy::recorder::primitive_of;
+use session::{bail_as, ensure_as, error_as};
 use std::time::Duration;
 
 /// The ID of the attribute set or the constraint that stops a resource.
@@ -29,12 +30,12 @@ pub fn stop_and_release(store: &mut Store, id: &str, node: Option<&str>, timeout
         let own = members.filter(|member| primitives.iter().any(|id| id == primitive_of(&member.name)));
         own.flat_map(|member| &member.nodes).find(|own| node.as_ref().is_none_or(|node| node == *own)).cloned()
     };
-    let home = active_node(&before).with_context(|| match &node {
-        Some(node) => format!("{id} is not running on {node}; see `pstorage ha status`"),
-        None => format!("{id} is not running; start it with `pstorage ha start {id}`"),
+    let home = active_node(&before).ok_or_else(|| match &node {
+        Some(node) => error_as!(Busy, "{id} is not running on {node}; see `pstorage ha status`"),
+        None => error_as!(Busy, "{id} is not running; start it with `pstorage ha start {id}`"),
     })?;
     if let Some(node) = ha::Situation::new(&store.view, &store.view.orders).awaited_node(&top) {
-        bail!("{id} could not start again, because the state of {node} is unknown; see `pstorage ha status`");
+        bail_as!(Busy, "{id} could not start again, because the state of {node} is unknown; see `pstorage ha status`");
     }
 
     let is_clone = service.kind == Kind::Clone;
@@ -57,7 +58,11 @@ pub fn stop_and_release(store: &mut Store, id: &str, node: Option<&str>, timeout
         Ok(())
     });
     released.with_context(|| format!("{id} stays stopped until {end}"))?;
-    ensure!(active_node(&stopped?).is_none(), "{id} has not stopped, and was not restarted; see `pstorage ha status`");
+    ensure_as!(
+        Busy,
+        active_node(&stopped?).is_none(),
+        "{id} has not stopped, and was not restarted; see `pstorage ha status`"
+    );
     Ok(())
 }
 

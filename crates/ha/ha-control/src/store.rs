@@ -1,7 +1,7 @@
 //! Reads and edits the HA store of a running cluster.
 
 use crate::present;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail};
 use cib::Severity;
 use ha::documents::{Request, Requests, encode};
 use ha::status::{Code, Service, State, Status};
@@ -273,7 +273,8 @@ impl Store {
         loop {
             let is_busy = |service: &&Service| !service.is_settled || service.state == State::Fencing;
             match status.services.iter().filter(|service| is_concerned(service)).find(is_busy) {
-                _ if status.controller.is_none() => ensure!(
+                _ if status.controller.is_none() => ensure_as!(
+                    Busy,
                     self.view.agents > 0 && started.elapsed() < MANAGER_TIMEOUT.min(timeout),
                     "the change is saved, but no node runs an HA manager; start `pstorage agent` on hosts that have a \
                      server key"
@@ -328,13 +329,15 @@ fn to_xml(mut configuration: Configuration, old: &Configuration, cluster: &str) 
     }
     for primitive in configuration.primitives() {
         let (id, class) = (&primitive.id, primitive.agent.class);
-        ensure!(
+        ensure_as!(
+            InvalidInput,
             !matches!(class, AgentClass::Heartbeat | AgentClass::Upstart | AgentClass::Nagios),
             "{id} has the agent class {class}, which cannot be run; use an ocf, lsb or systemd agent"
         );
     }
     let instances = cib::limits::instances(&configuration);
-    ensure!(
+    ensure_as!(
+        InvalidInput,
         instances <= INSTANCES_MAX,
         "{} the limit of {INSTANCES_MAX}",
         plural::phrase(instances, "resource exceeds", "resources exceed")

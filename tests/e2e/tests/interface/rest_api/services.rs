@@ -21,6 +21,7 @@ fn a_service_is_added_stopped_restarted_and_removed() -> Result<()> {
     for body in [
         json!({ "name": "clock" }),
         json!({ "name": "clock", "command": ["./relative"] }),
+        json!({ "name": "clock", "command": [""] }),
         json!({ "name": "clock", "command": ["sleep", "1\n"] }),
         json!({ "name": "clock", "addresses": ["10.0.0.1"] }),
         json!({ "name": "clock", "volumes": ["v:/srv"], "check_tcp": "80" }),
@@ -34,6 +35,11 @@ fn a_service_is_added_stopped_restarted_and_removed() -> Result<()> {
         call(&admin, &format!("POST ha/resources/clock/{action}"), 200);
         assert_eq!(call(&admin, "GET ha/resources", 200)["items"][0]["state"], state, "{action}");
     }
+    // What the cluster's state prevents is no fault of the server.
+    refused(&admin, "POST ha/resources/clock/move {}", 409, "busy");
+    call(&admin, "POST ha/resources/clock/stop", 200);
+    refused(&admin, "POST ha/resources/clock/move {}", 409, "busy");
+    refused(&admin, "POST ha/resources/clock/restart", 409, "busy");
     refused(&admin, "POST ha/resources/none/stop", 404, "not-found");
     call(&admin, "DELETE ha/resources/clock", 204);
     assert_eq!(c.json("ha status")?["resources"], json!([]));
