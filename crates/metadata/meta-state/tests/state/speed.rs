@@ -1,20 +1,20 @@
-//! Measures time and memory with many files and prints the figures. The limits are loose enough for an unoptimized
-//! build on a busy machine.
+//! Checks a directory with many files, and the memory that they take. The times are only printed, because they depend on the
+//! machine's load.
 
 use meta_state::{Command, MemoryKv, Outcome, ROOT, State};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use types::{ClusterId, Incarnation, InodeId, Layout, OpId, SessionId};
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
 const FILES: u32 = 100_000;
 
 #[expect(clippy::disallowed_methods, reason = "the state never reads a clock, but this test times it")]
-fn time_per_item<T>(what: &str, n: u32, f: impl FnOnce() -> T) -> (Duration, T) {
+fn time_per_item<T>(what: &str, n: u32, f: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let x = f();
     let each = start.elapsed() / n;
     println!("{what}: {each:?}");
-    (each, x)
+    x
 }
 
 #[test]
@@ -41,33 +41,31 @@ fn a_hundred_thousand_files() {
             Command::Op { id, time, op, place: None, openers: vec![] }
         })
         .collect();
-    let (create, ()) = time_per_item("create", FILES, || {
+    time_per_item("create", FILES, || {
         for (i, c) in (3..).zip(&commands) {
             assert!(matches!(s.apply(i, c), Outcome::Op { result: Ok(_), .. }));
         }
     });
-    let (lookup, ()) = time_per_item("lookup", FILES, || {
+    time_per_item("lookup", FILES, || {
         for i in 0..FILES {
             assert!(s.query(&MetaOp::Lookup { parent: ROOT, name: name(i) }).is_ok());
         }
     });
-    let (getattr, ()) = time_per_item("getattr", FILES, || {
+    time_per_item("getattr", FILES, || {
         for i in 0..FILES {
             assert!(s.inode(InodeId(2 + u64::from(i))).is_some());
         }
     });
-    let (_, listed) = time_per_item("readdir, per entry", 2048, || {
+    let listed = time_per_item("readdir, per entry", 2048, || {
         s.query(&MetaOp::Readdir { ino: ROOT, after: vec![], limit: 2048 })
     });
     assert!(matches!(listed, Ok(MetaOutcome::Names { entries, end: false }) if entries.len() == 2048));
     let bytes_per_file = s.kv().payload_bytes() / u64::from(FILES);
     println!("bytes per file: {bytes_per_file}");
-    let (_, bytes) = time_per_item("snapshot, per file", FILES, || s.snapshot());
-    let (_, loaded) = time_per_item("load, per file", FILES, || State::load(&bytes).unwrap());
-    let (_, hash) = time_per_item("hash, per file", FILES, || loaded.hash());
+    let bytes = time_per_item("snapshot, per file", FILES, || s.snapshot());
+    let loaded = time_per_item("load, per file", FILES, || State::load(&bytes).unwrap());
+    let hash = time_per_item("hash, per file", FILES, || loaded.hash());
     assert_eq!(hash, s.hash());
     time_per_item("check, per file", FILES, || s.check().unwrap());
-    assert!(create < Duration::from_micros(200), "{create:?}");
-    assert!(lookup < Duration::from_micros(50) && getattr < Duration::from_micros(50), "{lookup:?} {getattr:?}");
     assert!(bytes_per_file < 200, "{bytes_per_file}");
 }
