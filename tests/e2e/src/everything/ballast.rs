@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// The other workloads need and free up to four percent. `status` warns from 80 % on.
-const PERCENT_USED: RangeInclusive<u64> = 75..=77;
+/// The other workloads need and free a few percent. `status` warns from 80 % on.
+const PERCENT_USED: RangeInclusive<u64> = 73..=77;
 const PERCENT_USED_MIN: u64 = 70;
 /// With its four replicas, a file takes about 1 % of the space.
 const FILE_BYTES: usize = 12 << 20;
