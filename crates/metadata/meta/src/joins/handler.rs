@@ -145,7 +145,7 @@ impl JoinHandler<'_> {
                     );
                     return self.joins.commit(self.cx, self.log, self.views, chunk);
                 }
-                ViewRequest::Cancel(_) => return self.cancel(chunk, Interruption::Refused(Refusal::NoReplica)),
+                ViewRequest::Cancel(_) => return self.cancel(chunk, Interruption::Cancelled),
                 _ => {}
             }
         }

@@ -6,14 +6,16 @@ use wire::Refusal;
 
 /// A join that is not repeated within this time does not count as failing.
 const TTL: Nanos = Nanos::from_secs(15);
+/// Further joins are reported without a cause.
+const CHUNKS_MAX: usize = 4096;
 
 /// Why a join has ended without a new member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Interruption {
     /// The joining replica's server has refused a request of the leader.
     Refused(Refusal),
-    /// The lease holder has cancelled the join, after a refusal.
-    Holder,
+    /// The sequencer, in the lease holder or the leader, has cancelled the join without saying why.
+    Cancelled,
     /// The joining replica's server is dead, leaving or full.
     ServerUnavailable,
     TimedOut,
@@ -32,7 +34,7 @@ impl Interruption {
             Interruption::Refused(Refusal::Fenced) => "the new replica's server has seen a newer lease",
             Interruption::Refused(Refusal::Unclean | Refusal::BadCrc) => "the new replica is damaged",
             Interruption::Refused(_) => "the new replica has missed writes",
-            Interruption::Holder => "the new replica's server has refused the client that writes the file",
+            Interruption::Cancelled => "the new replica's server has refused a request, or has not answered in time",
             Interruption::ServerUnavailable => "the new replica's server is down, full or being removed",
             Interruption::TimedOut => "the copy has made no progress",
             Interruption::LastRecordUnknown => "the client that wrote the file has lost its lease",
@@ -43,13 +45,15 @@ impl Interruption {
     }
 }
 
-/// The latest interruption of each chunk's join. The limit on joins and [`TTL`] bound their number.
+/// The latest interruption of each chunk's join.
 #[derive(Default)]
 pub(crate) struct Interruptions(BTreeMap<ChunkId, (Nanos, Interruption)>);
 
 impl Interruptions {
     pub fn record(&mut self, now: Nanos, chunk: ChunkId, cause: Interruption) {
-        self.0.insert(chunk, (now, cause));
+        if self.0.len() < CHUNKS_MAX || self.0.contains_key(&chunk) {
+            self.0.insert(chunk, (now, cause));
+        }
     }
 
     pub fn take(&mut self, chunk: ChunkId) -> Option<Interruption> {
@@ -58,5 +62,22 @@ impl Interruptions {
 
     pub fn expire(&mut self, now: Nanos) {
         self.0.retain(|_, (at, _)| now.since(*at) < TTL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_is_bounded_and_expires() {
+        let (mut interruptions, now) = (Interruptions::default(), Nanos::from_secs(1));
+        let beyond = ChunkId(CHUNKS_MAX as u64);
+        (0..=beyond.0).for_each(|id| interruptions.record(now, ChunkId(id), Interruption::Writer));
+        interruptions.record(now, ChunkId(0), Interruption::Takeover);
+        assert_eq!(interruptions.take(beyond), None);
+        assert_eq!(interruptions.take(ChunkId(0)), Some(Interruption::Takeover));
+        interruptions.expire(now + TTL);
+        assert_eq!(interruptions.take(ChunkId(1)), None);
     }
 }

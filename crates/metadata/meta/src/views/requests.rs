@@ -60,7 +60,7 @@ impl ViewHandler<'_> {
                 self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCommit(member));
             }
             ViewRequest::Cancel(member) if view.joiner == Some(member) => {
-                self.views.interruptions.record(self.cx.now, chunk, Interruption::Holder);
+                self.views.interruptions.record(self.cx.now, chunk, Interruption::Cancelled);
                 self.views.propose_change(self.cx, self.log, chunk, ver, ViewChange::JoinCancel(member))
             }
             ViewRequest::Drop(member, DropReason::Late) if view.has(member) => {
