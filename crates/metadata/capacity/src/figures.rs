@@ -45,6 +45,10 @@ impl Capacity {
         let mut free = data(&present, &ServerSpace::free).min(data(&full, &ServerSpace::usable).saturating_sub(used));
         let mut free_for_background = data(&present, &ServerSpace::free_for_background).min(free);
         let mut has_fewer_replicas = false;
+        if free == 0 {
+            // Writes may have continued with fewer replicas. No domain holds more than all the data.
+            used = used.max(present.supply(|i| held(&report.servers[i])).largest_domain());
+        }
         if free == 0
             && let Some(remaining) = topology.plan(|server| server.free() > 0)
         {

@@ -56,6 +56,10 @@ impl Supply {
         u64::try_from(lacking).unwrap_or(u64::MAX)
     }
 
+    pub fn largest_domain(&self) -> u64 {
+        self.zones.iter().flat_map(|zone| &zone.largest).copied().max().unwrap_or(0)
+    }
+
     /// Returns the most data that fits.
     pub fn data(&self) -> u64 {
         let mut low = 0;

@@ -107,6 +107,14 @@ fn a_full_small_host_leaves_space_only_for_fewer_replicas() {
 }
 
 #[test]
+fn the_used_space_does_not_fall_as_unequal_hosts_fill() {
+    for written in 0..=20 {
+        let disks = format!("h1:{}/10 h2:{written}/20 h3:{written}/30", written.min(10));
+        assert_eq!(capacity(&cluster(3, 2, &disks)).used, written, "{disks}");
+    }
+}
+
+#[test]
 fn a_server_with_an_error_offers_no_space_but_is_no_outage() {
     let mut report = cluster(3, 2, "h1:20/50 h2:20/50 h3:20/50");
     report.servers[0].state = ServerState::Failed;
