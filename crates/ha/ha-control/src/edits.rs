@@ -4,6 +4,7 @@ use crate::present;
 use crate::store::{Draft, Store};
 use anyhow::{Context, Result};
 use ha::Situation;
+use ha::builtin::Builtin;
 use ha::documents::Request;
 use ha_policy::model::{
     AttributeSet, CloneSet, Cloned, Cluster, ColocationSubject, Configuration, LocationSubject, Node, OrderSubject,
@@ -55,6 +56,13 @@ pub fn attributes<'a>(configuration: &'a mut Configuration, id: &str) -> Result<
 /// Whether the parameter is `value`, or a list that contains it.
 pub fn has_parameter(primitive: &Primitive, name: &str, value: &str) -> bool {
     first_value(&primitive.parameters, name).is_some_and(|all| all == value || all.split(' ').any(|one| one == value))
+}
+
+/// Returns the volumes that a built-in agent uses. A snapshot counts as its volume.
+pub fn volumes_of(primitive: &Primitive) -> impl Iterator<Item = &str> {
+    let parameters = ["volume", "volumes"].into_iter().filter(|_| Builtin::of(&primitive.agent).is_some());
+    let names = parameters.filter_map(|name| first_value(&primitive.parameters, name)).flat_map(str::split_whitespace);
+    names.map(|name| name.split_once('@').map_or(name, |(volume, _snapshot)| volume))
 }
 
 /// Adds a resource. `claims` are the addresses and volumes that no other may use, perhaps on another node.

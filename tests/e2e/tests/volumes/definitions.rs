@@ -55,6 +55,7 @@ fn each_kind_comes_back_stopped_and_nothing_is_overwritten() -> Result<()> {
         "{}",
         early.stderr
     );
+    ensure!(early.stderr.contains("HA resource `vm1` needs the volume `vm1`"), "{}", early.stderr);
     ensure!(early.stdout.matches("skipped").count() == 6, "{}", early.stdout);
     new.ok("backup restore --all --definitions")?;
     assert_eq!(describe(&new)?, describe(&old)?);

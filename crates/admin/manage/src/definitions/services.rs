@@ -7,11 +7,13 @@ use backup_schedule::Definition;
 use backup_scheduler::store as schedules;
 use ha_control::edits;
 use ha_control::store::{Store, parse};
+use ha_policy::model::Configuration;
 use iscsi::config::Target;
 use iscsi_cluster::store as targets;
 use session::ensure_as;
 use session::leader::Leader;
 use session::link::Link;
+use session::monitor::Connection;
 use session::records::{Record, find};
 use shares::store::ShareRecord;
 use volume_admin::volumes;
@@ -121,10 +123,26 @@ impl Restorer<'_> {
                     left_out.join(", ")
                 ));
             }
-            Ok(())
+            self.warn_of_missing_volumes(&saved, &missing)
         })?;
         let state_of = |id: &str| if missing.iter().any(|own| own == id) { added.clone() } else { State::Exists };
         Ok(saved.resources.iter().map(|resource| (resource.id().into(), state_of(resource.id()))).collect())
+    }
+
+    /// Such a resource is restored all the same, because a later restore could not add its constraints.
+    fn warn_of_missing_volumes(&self, saved: &Configuration, restored: &[String]) -> anyhow::Result<()> {
+        let present = Leader::open(&self.cluster.at)?.call(Connection::serves_volumes, |c| c.volumes().map(Some))?;
+        let exists = |name: &&str| present.iter().any(|volume| volume.name == name.as_bytes());
+        for resource in saved.resources.iter().filter(|resource| restored.iter().any(|id| id == resource.id())) {
+            let id = resource.id();
+            for volume in resource.primitives().iter().flat_map(edits::volumes_of).filter(|name| !exists(name)) {
+                self.cluster.observer().warn(&format!(
+                    "HA resource `{id}` needs the volume `{volume}`, which this cluster lacks; restore or create that \
+                     before you start the resource"
+                ));
+            }
+        }
+        Ok(())
     }
 }
 
