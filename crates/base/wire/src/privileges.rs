@@ -260,7 +260,7 @@ impl VolumeEvent {
             | Self::Backup(..)
             | Self::Mirror(..)
             | Self::Snapshot { .. } => true,
-            Self::WriterRefused { .. } => false,
+            Self::WriterRefused { .. } | Self::GuestRefused { .. } => false,
             Self::GatewayStarted | Self::GatewayStopped | Self::GatewayFailed { .. } | Self::Lun { .. } => false,
         }
     }

@@ -191,6 +191,9 @@ pub enum VolumeMsg {
     Holders(crate::holders::HolderMsg),
 }
 
+/// [`VolumeEvent::GuestRefused`]. It needs no cluster at that level.
+const REFUSED_GUESTS: Features = Features(18 << 32);
+
 impl VolumeMsg {
     pub(crate) fn required_features(&self) -> Features {
         match self {
@@ -199,6 +202,7 @@ impl VolumeMsg {
                 Features::FILE_SNAPSHOTS
             }
             VolumeMsg::Store(_) | VolumeMsg::Report(VolumeEvent::Snapshot { .. }) => Features::VOLUME_SNAPSHOTS,
+            VolumeMsg::Report(VolumeEvent::GuestRefused { .. }) => REFUSED_GUESTS,
             VolumeMsg::ListIncomplete { .. } | VolumeMsg::Incomplete { .. } => Features::INCOMPLETE_VOLUMES,
             VolumeMsg::ListAttachments { .. }
             | VolumeMsg::Attachments(_)
@@ -282,6 +286,7 @@ pub enum VolumeEvent {
     Rekeyed { volume: String, key: String },
     Backup(backups::BackupEvent),
     Mirror(mirrors::MirrorEvent),
+    GuestRefused { guest: String },
 }
 
 /// A change of the state that the gateways of a LUN share. Ports are relative target port ids.

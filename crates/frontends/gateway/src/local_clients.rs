@@ -19,6 +19,17 @@ pub struct Cutoff {
     kept_volumes: Mutex<KeptVolumes>,
     record: PathBuf,
     log: Mutex<ConnectionLog>,
+    refusals: Mutex<Refusals>,
+}
+
+/// Further clients appear only in the gateway's log.
+const REPORTED_CLIENTS_MAX: usize = 256;
+
+/// The first refusal of each client, which is identified as in [`Cutoff::decide`].
+#[derive(Debug, Default)]
+struct Refusals {
+    clients: BTreeSet<Option<(u32, Duration)>>,
+    unreported: Vec<String>,
 }
 
 /// The exclusive volumes that have kept their writer through a fence, by its process id and its start in milliseconds. Nothing
@@ -42,7 +53,14 @@ impl Cutoff {
     /// Refuses the processes that were running at `time` on the boot clock, and with `refuses_unknown` also the local clients
     /// whose process cannot be found. `record` is the file that an operator can remove to end that.
     pub fn new(time: Option<Duration>, refuses_unknown: bool, record: PathBuf) -> Cutoff {
-        Cutoff { time: time.into(), refuses_unknown, kept_volumes: Mutex::default(), record, log: Mutex::default() }
+        Cutoff {
+            time: time.into(),
+            refuses_unknown,
+            kept_volumes: Mutex::default(),
+            record,
+            log: Mutex::default(),
+            refusals: Mutex::default(),
+        }
     }
 
     /// Takes note of a later fence.
@@ -58,6 +76,11 @@ impl Cutoff {
     /// Admits processes from before the fence to these volumes. The server must enforce [`Stream::only_volumes`].
     pub fn set_kept_volumes(&self, volumes: KeptVolumes) {
         *self.kept_volumes.lock().unwrap_or_else(PoisonError::into_inner) = volumes;
+    }
+
+    /// Describes each client that has been refused for the first time since the last call.
+    pub fn take_refusals(&self) -> Vec<String> {
+        std::mem::take(&mut self.refusals.lock().unwrap_or_else(PoisonError::into_inner).unreported)
     }
 
     pub(crate) fn decide(&self, stream: &Stream) -> Admission {
@@ -87,6 +110,10 @@ impl Cutoff {
             _ => return Admission::All,
         };
         self.log.lock().into_iter().for_each(|mut log| log.warn(format_args!("refused {cause}")));
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.clients.len() < REPORTED_CLIENTS_MAX && refusals.clients.insert(client) {
+            refusals.unreported.push(cause);
+        }
         Admission::Refused
     }
 }

@@ -117,7 +117,7 @@ fn run(
     mut own: Option<&mut Return>,
     actual: &Cell<Vec<SocketAddr>>,
 ) -> Result<()> {
-    own.iter_mut().filter(|_| predecessor.is_some()).for_each(|own| own.tick());
+    own.iter_mut().filter(|_| predecessor.is_some()).for_each(|own| own.note_guests());
     let cutoff = own.as_ref().and_then(|own| own.cutoff());
     let (mut link, Prepared { server, target, port }) = start(at, a, predecessor.as_ref(), cutoff)?;
     own.iter().try_for_each(|own| own.check_missed_fence(&mut link))?;
@@ -131,7 +131,7 @@ fn run(
     let (mut publisher, mut has_lost_agent) = (Publisher::new(ino, port), false);
     let options = gatewayd::Options { target: Some(name.clone()), ..a.gateway.clone() };
     options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
-        own.iter_mut().for_each(|own| own.tick());
+        own.iter_mut().for_each(|own| own.tick(gateway.storage.link()));
         has_lost_agent = gateway.server.is_agent_stopping();
         for (lun, event) in gateway.server.take_changes() {
             gateway.storage.link().report(VolumeEvent::Lun { target: name.clone(), lun, event });

@@ -110,10 +110,16 @@ pub fn nbd(at: &ClusterSpec, a: &Nbd) -> Result<()> {
         let text = format!("Serving the volumes of cluster `{name}` over NBD on {}", describe(&actual));
         let mut ready = Some(Ready { text, json: json!({ "listen": actual, "socket": socket }) });
         let (first, others) = NbdServer::group(config, listeners, links.len())?;
-        options.serve_with(at, (first, link), Threads::new(others.into_iter().zip(links)), SHUTDOWN_TIMEOUT, |_| {
-            own.tick();
-            Ok(ready.take())
-        })
+        options.serve_with(
+            at,
+            (first, link),
+            Threads::new(others.into_iter().zip(links)),
+            SHUTDOWN_TIMEOUT,
+            |gateway| {
+                own.tick(gateway.storage.link());
+                Ok(ready.take())
+            },
+        )
     };
     Return::new(at, format!("nbd {}", describe(&addresses)))?.run(serve, |_| ())
 }

@@ -66,7 +66,7 @@ fn serve(at: &ClusterSpec, a: &VhostUser, own: &mut Return) -> Result<()> {
     let text = format!("Serving volume `{}` over vhost-user on {socket}", a.name);
     let mut ready = Some(Ready { text, json: json!({ "volume": a.name, "socket": socket }) });
     options.serve(at, server, link, SHUTDOWN_TIMEOUT, |gateway| {
-        own.tick();
+        own.tick(gateway.storage.link());
         if let Some(marks) = &mut marks {
             marks.tick(&mut gateway.server, gateway.storage.link());
         }

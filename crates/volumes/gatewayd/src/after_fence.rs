@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use terminal::exit::Fenced;
 use volume_admin::volumes::{self, attachment};
+use wire::volume::VolumeEvent;
 use wire::volume::attachment::WriterId;
 
 /// Holds the [`Predecessor`] as JSON.
@@ -193,9 +194,17 @@ impl Return {
         session::json_file::write(&self.dir, &file_name(&self.name), &record)
     }
 
-    /// Notes that the gateway may have guests. It must be called in each iteration of the gateway's loop.
-    pub fn tick(&mut self) {
+    /// Notes that the gateway may have guests.
+    pub fn note_guests(&mut self) {
         self.has_served = true;
+    }
+
+    /// It must be called in each iteration of the gateway's loop.
+    pub fn tick(&mut self, link: &mut Link) {
+        self.note_guests();
+        for guest in self.cutoff.take_refusals() {
+            link.report(VolumeEvent::GuestRefused { guest });
+        }
         // A successor must be able to listen while this gateway flushes.
         self.socket.take_if(|_| is_stopping());
     }

@@ -109,6 +109,10 @@ fn an_nbd_gateway_returns_for_new_guests_only() -> Result<()> {
         c.sh(&format!("for server in {unix} {tcp}; do qemu-io --image-opts driver=nbd,$server,export=v -c 'read -P 1 0 8k' -c 'write 8k 4k' || exit; done"))
     };
     expect_refusals(&mut c)?;
+    for guest in &old {
+        let event = format!("test $(pstorage get-event | grep -c 'refused process {},') = 1", guest.0.id());
+        wait_until("one event for the guest", TIMEOUT, || c.sh(&event).is_ok())?;
+    }
     ensure!(c.path("nbd.sock").metadata()?.permissions().mode() & 0o777 == 0o666);
 
     // It returns again, and a restart does not admit them either.

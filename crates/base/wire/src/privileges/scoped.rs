@@ -35,6 +35,7 @@ impl Msg {
                 VolumeMsg::Report(VolumeEvent::Snapshot { .. } | VolumeEvent::WriterRefused { .. })
                 | VolumeMsg::Report(VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped)
                 | VolumeMsg::Report(VolumeEvent::GatewayFailed { .. } | VolumeEvent::Backup(_))
+                | VolumeMsg::Report(VolumeEvent::GuestRefused { .. })
                 | VolumeMsg::ListChunks { .. }
                 | VolumeMsg::QueryUsage(_) => Some(Rights::READ),
                 VolumeMsg::List { .. }

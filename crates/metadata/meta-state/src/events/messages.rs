@@ -287,6 +287,7 @@ messages! {
     base_decoded(file): VolumeSnapshot, "the retained data of {file} is being decoded, because its erasure coding survives fewer \
          failures than its clones";
     snapshot_problem(volume, problem): SnapshotStore, "the snapshot store of {volume} has a problem: {problem}";
+    guest_refused(client, guest): VolumeFenced, "gateway {client} has refused {guest}";
     gateway_started(client): Gateway, "gateway {client} has started";
     gateway_stopped(client): Gateway, "gateway {client} has stopped";
     gateway_failed(client, reason): GatewayFailed, "gateway {client} has failed: {reason}";

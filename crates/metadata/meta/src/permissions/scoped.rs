@@ -195,6 +195,7 @@ impl<'a> ScopedClient<'a> {
             VolumeEvent::Backup(BackupEvent::Created { volume, .. }) => includes(volume) && self.has(Rights::SNAPSHOT),
             VolumeEvent::Backup(BackupEvent::Restored { volume, .. }) => includes(volume) && self.has(Rights::MANAGE),
             VolumeEvent::GatewayStarted | VolumeEvent::GatewayStopped | VolumeEvent::GatewayFailed { .. } => true,
+            VolumeEvent::GuestRefused { .. } => true,
             VolumeEvent::TargetCreated { .. }
             | VolumeEvent::TargetChanged { .. }
             | VolumeEvent::TargetDeleted { .. }

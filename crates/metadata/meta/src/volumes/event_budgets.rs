@@ -44,6 +44,7 @@ impl EventClass {
             | VolumeEvent::TargetCreated { .. }
             | VolumeEvent::TargetChanged { .. }
             | VolumeEvent::WriterRefused { .. }
+            | VolumeEvent::GuestRefused { .. }
             | VolumeEvent::Backup(_)
             | VolumeEvent::Mirror(_)
             | VolumeEvent::GatewayStarted

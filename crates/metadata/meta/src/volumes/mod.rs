@@ -256,6 +256,7 @@ fn record_of(event: &VolumeEvent, client: &str) -> EventRecord {
         VolumeEvent::TargetDeleted { target } => messages::target_deleted(text(target), client),
         VolumeEvent::Snapshot { volume, event } => stores::record_of(text(volume), event, client, text),
         VolumeEvent::WriterRefused { volume, reason } => messages::writer_refused(client, text(volume), text(reason)),
+        VolumeEvent::GuestRefused { guest } => messages::guest_refused(client, text(guest)),
         VolumeEvent::Backup(event) => backups::record_of(event, client, text),
         VolumeEvent::Mirror(event) => mirrors::record_of(event, client, text),
         VolumeEvent::GatewayStarted => messages::gateway_started(client),
