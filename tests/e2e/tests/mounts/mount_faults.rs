@@ -14,7 +14,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::time::Duration;
 use testkit::process::{Process, wait_until};
 
 const NAME: &str = "mounts";
@@ -436,21 +438,25 @@ fn a_rename_does_not_replace_a_file_that_root_has_just_created_in_a_sticky_direc
 fn two_mounts_that_create_and_remove_one_name_do_not_keep_waiting_for_each_other() {
     let Some(mut c) = Cluster::new("same-name", 200) else { return };
     let points = [c.mount("a", "rw"), c.mount("b", "rw")];
-    let end = Instant::now() + Duration::from_secs(6);
-    let count_stalls = |path: PathBuf| {
-        let mut stalls = 0;
-        while Instant::now() < end {
-            let begun = Instant::now();
+    // If each round ended only with the timeout of a second, they would not finish.
+    const ROUNDS: u32 = 500;
+    let (rounds, is_over) = ([(); 2].map(|()| AtomicU32::new(0)), AtomicBool::new(false));
+    let repeat = |path: PathBuf, rounds: &AtomicU32| {
+        while !is_over.load(Relaxed) {
             // The other mount may remove the name first.
             let _ = File::options().append(true).create(true).open(&path).and_then(|_| fs::remove_file(&path));
-            stalls += u32::from(begun.elapsed() > Duration::from_millis(900));
+            rounds.fetch_add(1, Relaxed);
         }
-        stalls
     };
-    let stalls = std::thread::scope(|s| {
-        points.map(|p| s.spawn(move || count_stalls(p.join("lock")))).map(|t| t.join().unwrap())
+    let finished = std::thread::scope(|s| {
+        for (point, rounds) in points.iter().zip(&rounds) {
+            s.spawn(move || repeat(point.join("lock"), rounds));
+        }
+        let finished = wait_until("the rounds", 3 * TIMEOUT, || rounds.iter().all(|own| own.load(Relaxed) >= ROUNDS));
+        is_over.store(true, Relaxed);
+        finished
     });
-    assert!(stalls.iter().all(|n| *n <= 2), "rounds that took a second: {stalls:?}");
+    assert!(finished.is_ok(), "the mounts have finished {rounds:?} rounds");
 }
 
 #[test]
