@@ -17,28 +17,33 @@ pub struct Ballast {
     /// The oldest comes first.
     files: VecDeque<String>,
     created: usize,
-    /// The percentages that were used after each fault, before the files were adjusted.
+    /// The space after the latest adjustment.
+    adjusted: Option<Space>,
+    /// The percentages that were used after each fault, before the files were adjusted. Space that the fault has added to the
+    /// total does not count.
     samples: Vec<u64>,
 }
 
 impl Ballast {
     /// Adds or deletes files until the cluster is as full as it should be. All hosts must run.
     pub fn adjust(&mut self, site: &Site) -> Result<()> {
-        let mut percent = percent_used(site)?;
-        if self.created > 0 {
-            self.samples.push(percent);
+        let mut space = Space::measure(site)?;
+        if let Some(before) = self.adjusted {
+            // A mount that has failed gives back its reservation for write-back, which is 6 % of these small disks.
+            self.samples.push(Space { total: space.total.min(before.total), ..space }.percent_used());
         }
-        if percent > *PERCENT_USED.end() {
+        if space.percent_used() > *PERCENT_USED.end() {
             self.delete_oldest(site)?;
         }
-        while percent < *PERCENT_USED.start() {
+        while space.percent_used() < *PERCENT_USED.start() {
             // The servers report their space with a delay, so the steps get smaller towards the end.
-            for _ in 0..(PERCENT_USED.start() - percent).div_ceil(3) {
+            for _ in 0..(PERCENT_USED.start() - space.percent_used()).div_ceil(3) {
                 self.add(site)?;
             }
             std::thread::sleep(std::time::Duration::from_secs(2));
-            percent = percent_used(site)?;
+            space = Space::measure(site)?;
         }
+        self.adjusted = Some(space);
         Ok(())
     }
 
@@ -69,9 +74,21 @@ impl Ballast {
     }
 }
 
-/// Release 0.4 has no such figure, so the servers' own figures give it. The free space excludes their margins.
-fn percent_used(site: &Site) -> Result<u64> {
-    let status = site.retry("the use of the space", || super::status::ensure_redundant(site))?;
-    let [used, free] = ["/allocated", "/free"].map(|key| super::status::total(&status, key));
-    Ok(status["space"]["percent_used"].as_u64().unwrap_or(used * 100 / (used + free).max(1)))
+#[derive(Clone, Copy)]
+struct Space {
+    used: u64,
+    total: u64,
+}
+
+impl Space {
+    /// Adds up the servers' own figures, which release 0.4 has too. The free space excludes their margins.
+    fn measure(site: &Site) -> Result<Space> {
+        let status = site.retry("the use of the space", || super::status::ensure_redundant(site))?;
+        let [used, free] = ["/allocated", "/free"].map(|key| super::status::total(&status, key));
+        Ok(Space { used, total: used + free })
+    }
+
+    fn percent_used(self) -> u64 {
+        self.used * 100 / self.total.max(1)
+    }
 }
