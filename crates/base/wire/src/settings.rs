@@ -266,6 +266,16 @@ pub const GROUP_LAST_PORT: Setting = Setting {
     description: "Highest TCP port that is given to a new service group.",
 };
 
+/// The meta attribute `on-move-failure` of new HA guests, as an index into [`MOVE_FAILURE_RESPONSES`].
+pub const MOVE_FAILURE: Setting = Setting {
+    name: "ha.vm.on_move_failure",
+    default: 0,
+    range: (0, 1),
+    description: "What a guest from `ha add-vm` does if its live migration fails in `ha move`: restart shuts it down and \
+         starts it on the other node, and stay leaves it running where it is.",
+};
+pub const MOVE_FAILURE_RESPONSES: [&str; 2] = ["restart", "stay"];
+
 pub const MIRROR_PORT: Setting = Setting {
     name: "mirror.port",
     default: 2513,
@@ -309,7 +319,8 @@ pub struct InitialValue {
 }
 
 /// All values in which a new cluster differs from the defaults.
-pub const INITIAL_VALUES: [InitialValue; 7] = [
+pub const INITIAL_VALUES: [InitialValue; 8] = [
+    InitialValue { setting: &MOVE_FAILURE, value: 1, needs_init: true, protection: None },
     InitialValue { setting: &MOUNT_METADATA, value: 1, needs_init: true, protection: None },
     InitialValue {
         setting: &STRICT_DOMAINS,
@@ -366,7 +377,7 @@ pub const WRITE_INTENTS: &str = "cs.write.intents";
 pub const LOCAL_WRITES: &str = "client.write.local";
 
 /// All settings, sorted by name.
-pub const ALL: [Setting; 39] = [
+pub const ALL: [Setting; 40] = [
     CLIENT_LOG,
     MOUNT_METADATA,
     CS_LOG,
@@ -375,6 +386,7 @@ pub const ALL: [Setting; 39] = [
     RESERVE_LIMIT,
     RETURN_SPACE,
     TRASH_HOURS,
+    MOVE_FAILURE,
     FILL_MARGIN,
     FREE_MARGIN,
     GUEST_RESERVE,
@@ -418,6 +430,7 @@ impl Setting {
         match *self {
             VOLUME_ACCESS => &AccessMode::NAMES,
             MOUNT_METADATA => &METADATA_MODES,
+            MOVE_FAILURE => &MOVE_FAILURE_RESPONSES,
             _ => &[],
         }
     }

@@ -20,6 +20,7 @@ use wire::coordination::SessionDenial;
 use wire::description::SessionDescription;
 use wire::hello::Hello;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
+use wire::settings::Setting;
 use wire::status::{ClusterReport, EventReport};
 use wire::volume::{VolumeEvent, VolumeMsg};
 
@@ -367,6 +368,13 @@ impl Link {
     pub fn meta(&mut self, op: MetaOp) -> Result<Result<MetaOutcome, MetaError>> {
         self.check_permission(&op)?;
         outcome(self.run(ClientOp::Meta { op, want: LeaseKind::None })?)
+    }
+    /// Returns the value of a cluster setting.
+    pub fn setting(&mut self, setting: &Setting) -> Result<u64> {
+        let MetaOutcome::Settings { set, .. } = self.meta(MetaOp::Settings)?? else {
+            bail!("unexpected reply from the cluster: expected settings");
+        };
+        Ok(setting.value_in(&set))
     }
     /// Runs a metadata operation with a time limit. `None` means that it timed out and may or may not have taken
     /// effect.

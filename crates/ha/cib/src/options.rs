@@ -125,6 +125,7 @@ const RESOURCE: &[Known] = &[
     option("multiple-active", Type::OneOf(&["stop_start", "stop_only", "block", "stop_unexpected"])),
     option("requires", Type::OneOf(&["nothing", "quorum", "fencing", "unfencing"])),
     option("fence-with", Type::OneOf(&["storage", "power"])),
+    option("on-move-failure", Type::OneOf(&["restart", "stay"])),
     option("provides", Type::Text),
     option("restart-type", Type::Text),
     option("resource-discovery", Type::Text),

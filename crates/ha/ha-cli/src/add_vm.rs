@@ -4,11 +4,16 @@ use crate::domain::{BYTES_MAX, Domain};
 use crate::manage::Waiting;
 use crate::{Console, edits, files};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use ha::builtin::{Builtin, GUEST_DESTROY_TIME};
+use ha::builtin::{Builtin, GUEST_DESTROY_TIME, ON_MOVE_FAILURE};
 use ha::status::State;
 use ha_control::new_service::parse_name;
 use ha_policy::model::{AttributeSet, Millis, Operation, Primitive, Resource, Task};
+use session::link::Link;
 use std::path::PathBuf;
+use std::time::Duration;
+use wire::settings::MOVE_FAILURE;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Keep a libvirt guest running on one node. A planned move is a live migration.
 #[derive(clap::Args)]
@@ -87,7 +92,9 @@ impl AddVm {
         for volume in &domain.volumes {
             store.check_volume(volume.split_once('@').map_or(volume, |(origin, _snapshot)| origin))?;
         }
-        let resource = Resource::Primitive(self.primitive(&name, &domain));
+        let move_failure = Link::open_for_queries(&console.cluster()?, CONNECT_TIMEOUT)?.setting(&MOVE_FAILURE)?;
+        let move_failure = (move_failure != MOVE_FAILURE.default).then(|| MOVE_FAILURE.show(move_failure));
+        let resource = Resource::Primitive(self.primitive(&name, &domain, move_failure.as_deref()));
         warn_of_surprises(console, &domain)?;
         store.edit(&format!("{name} was added"), |draft| {
             for other in draft.configuration.primitives() {
@@ -105,7 +112,7 @@ impl AddVm {
         self.waiting.report(console, &mut store, &name, Some(State::Running))
     }
 
-    fn primitive(&self, name: &str, domain: &Domain) -> Primitive {
+    fn primitive(&self, name: &str, domain: &Domain, move_failure: Option<&str>) -> Primitive {
         let mut primitive = Primitive::new(name, Builtin::VirtualMachine.agent());
         let volumes = domain.volumes.join(" ");
         let parameters =
@@ -114,7 +121,9 @@ impl AddVm {
         primitive.parameters.push(AttributeSet::of(parameters.map(|(name, value)| (name, value.as_str()))));
         let migrates = ("allow-migrate", if self.no_live_migration { "false" } else { "true" });
         let fence = self.fence_with.as_deref().map(|method| ("fence-with", method));
-        primitive.meta.push(AttributeSet::of(edits::FAILURE_POLICY.into_iter().chain([migrates]).chain(fence)));
+        let move_failure = move_failure.map(|response| (ON_MOVE_FAILURE, response));
+        let meta = edits::FAILURE_POLICY.into_iter().chain([migrates]).chain(fence).chain(move_failure);
+        primitive.meta.push(AttributeSet::of(meta));
         let shutdown = self.shutdown_timeout;
         let operations = [
             (Task::Start, 0, 120),

@@ -154,9 +154,13 @@ pub fn request_move(store: &mut Store, name: &str, node: Option<&str>) -> Result
 
 /// Fails if a resource that has settled after a move does not run on the node.
 pub fn check_arrival(store: &Store, name: &str, node: &str) -> Result<()> {
-    let has_arrived =
-        store.status().service_of(name).is_some_and(|service| service.nodes.iter().any(|own| own == node));
-    ensure_as!(Busy, has_arrived, "{name} did not stay on {node}; see `pstorage ha history {name}`");
+    let nodes = store.status().service_of(name).map(|service| service.nodes.clone()).unwrap_or_default();
+    let place = nodes.first().map_or("no node", String::as_str);
+    ensure_as!(
+        Busy,
+        nodes.iter().any(|own| own == node),
+        "{name} runs on {place} instead of {node}; `pstorage ha history {name}` shows why"
+    );
     Ok(())
 }
 

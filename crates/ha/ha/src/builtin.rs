@@ -8,6 +8,9 @@ pub const PROVIDER: &str = "pstorage";
 /// The end of a stop's timeout is for ending a guest that has not shut down.
 pub const GUEST_DESTROY_TIME: Duration = Duration::from_secs(30);
 
+/// The meta attribute that lets a guest stay on its node if the live migration for a requested move fails.
+pub const ON_MOVE_FAILURE: &str = "on-move-failure";
+
 /// The socket of a virtual machine's NBD gateway. A live migration needs the same path on all nodes.
 pub fn gateway_socket(uuid: &str) -> String {
     format!("/run/pstorage/nbd/ha-{uuid}.sock")

@@ -16,6 +16,7 @@ use crate::situation::{Situation, Standing};
 use crate::view::View;
 use fencing::Fencing;
 pub use fencing::is_target;
+use ha_policy::model::Task;
 use ha_policy::{Operation, Plan};
 use retries::Retries;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,6 +87,21 @@ fn finish_attribute_requests(draft: &mut Draft) {
         view.nodes.values().flat_map(|node| view.pending_changes(node)).map(|(id, _)| id).collect();
     let requests = view.requests.open.iter().filter(|(_, request)| matches!(request, Request::SetAttribute(_)));
     draft.orders.finished_requests.extend(requests.map(|(id, _)| id).filter(|id| !pending.contains(id)));
+}
+
+/// Returns the request for a move that a node has given up in `order`, which has failed.
+///
+/// Such a node keeps no record of the failed migration.
+fn abandoned_move(view: &View, order: &Order) -> Option<u64> {
+    let Job::Operate { instance, operation: Operation::MigrateTo { target }, .. } = &order.job else { return None };
+    let histories = &view.node_of(order.manager)?.report.resources;
+    let history = histories.iter().find(|history| history.id == instance.resource)?;
+    let mut latest = history.operations.iter().filter(|record| !record.is_last_failure());
+    if latest.any(|record| record.task == Task::MigrateTo) {
+        return None;
+    }
+    let service = view.configuration.resources.iter().find(|top| top.ids().any(|id| id == instance.resource))?;
+    view.requests.find_move(service.id(), target)
 }
 
 impl Controller {
@@ -182,6 +198,9 @@ impl Controller {
                 None => Outcome::NotRun,
             };
             self.transitions.iter_mut().for_each(|transition| transition.finish(order.id, outcome));
+            if outcome == Outcome::Unexpected {
+                draft.orders.finished_requests.extend(abandoned_move(draft.view, &order));
+            }
             if self.fencing.finish(now, &order, outcome, &mut draft.orders) {
                 self.abort(|_| true);
             }

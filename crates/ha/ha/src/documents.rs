@@ -119,6 +119,15 @@ impl Requests {
         self.open.insert(self.last, request);
         self.last
     }
+
+    /// Returns the ID of the latest request that moves a top-level resource to `target`.
+    pub fn find_move(&self, service: &str, target: &str) -> Option<u64> {
+        let is_meant = |request: &Request| match request {
+            Request::Move { resource, node } => resource == service && node == target,
+            _ => false,
+        };
+        self.open.iter().rfind(|(_, request)| is_meant(request)).map(|(id, _)| *id)
+    }
 }
 
 /// Later orders have higher ids.

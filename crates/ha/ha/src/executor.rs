@@ -34,6 +34,8 @@ struct Held {
     has_run: bool,
     /// Later holds have higher numbers.
     number: u64,
+    /// The latest request for a move that was given up after a failed live migration.
+    abandoned_move: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -354,7 +356,8 @@ impl Executor {
         }
         self.work.push(Work::Hold { resource: resource.clone(), has_run });
         let number = self.held.values().map(|held| held.number + 1).max().unwrap_or(0);
-        self.held.insert(resource.name.clone(), Held { resource: resource.clone(), digest, has_run, number });
+        let held = Held { resource: resource.clone(), digest, has_run, number, abandoned_move: None };
+        self.held.insert(resource.name.clone(), held);
     }
 
     pub fn finish(&mut self, time: Time, call: CallId, result: CallResult) {
@@ -364,6 +367,10 @@ impl Executor {
             Some(Running::Call(order, own)) if own.call.task == Task::Notify => (order, true),
             Some(Running::Call(order, own)) if own.call.task == Task::ReloadAgent && !own.is_recurring() => {
                 (order, self.finish_reload(&own, &result))
+            }
+            Some(Running::Call(order, own)) if self.abandons_move(&own, &result) => {
+                self.history.record_abandoned_move(&own, &result);
+                (order, false)
             }
             Some(Running::Call(order, own)) => {
                 let has_run = self.held.get(&own.call.resource.name).is_some_and(|held| held.has_run);
@@ -383,6 +390,15 @@ impl Executor {
         };
         let outcome = if is_expected { Outcome::AsExpected } else { Outcome::Unexpected };
         order.into_iter().for_each(|order| self.history.set_outcome(order, outcome));
+    }
+
+    /// Returns whether a failed live migration ends its move, and needs no recovery.
+    ///
+    /// That holds once for each request, because a controller of an older release would repeat the migration without end.
+    fn abandons_move(&mut self, own: &Invocation, result: &CallResult) -> bool {
+        let request = own.optional_move.filter(|_| result.has_stayed);
+        let held = self.held.get_mut(&own.call.resource.name);
+        request.zip(held).is_some_and(|(request, held)| held.abandoned_move.replace(request) != Some(request))
     }
 
     /// Returns whether the reload has succeeded. The resource then has to be stopped with its new parameters.

@@ -87,6 +87,8 @@ pub struct CallResult {
     pub reason: Option<String>,
     /// If the agent can reload, the parameters that it cannot change without a restart.
     pub restart_parameters: Option<Vec<String>>,
+    /// A live migration has failed, and the resource is known to run on its source as before.
+    pub has_stayed: bool,
 }
 
 impl CallResult {
@@ -94,7 +96,7 @@ impl CallResult {
     pub const NOT_RUNNING: CallResult = CallResult::of(ReturnCode::NOT_RUNNING);
 
     pub const fn of(code: ReturnCode) -> CallResult {
-        CallResult { code, status: ExecutionStatus::Done, reason: None, restart_parameters: None }
+        CallResult { code, status: ExecutionStatus::Done, reason: None, restart_parameters: None, has_stayed: false }
     }
 
     pub fn failure(code: ReturnCode, reason: impl Into<String>) -> CallResult {

@@ -21,7 +21,6 @@ use trust::key::NewKey;
 use trust::{Authority, Identity, Key, Role};
 use types::ClusterId;
 use wire::attributes::{self, Attribute};
-use wire::names::{MetaOp, MetaOutcome};
 use wire::settings::MIRROR_PORT;
 use wire::volume::VolumeEvent;
 use wire::volume::mirrors::{MIRROR_LEVEL, MirrorEvent, PEERS_DIRECTORY};
@@ -158,10 +157,7 @@ fn check_patterns(all: &[String]) -> Result<()> {
 }
 
 pub(crate) fn port(link: &mut Link) -> Result<u16> {
-    let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {
-        anyhow::bail!("unexpected reply from the cluster: expected settings");
-    };
-    Ok(MIRROR_PORT.value_in(&set).try_into()?)
+    Ok(link.setting(&MIRROR_PORT)?.try_into()?)
 }
 
 /// The default is the hosts of the chunk servers.

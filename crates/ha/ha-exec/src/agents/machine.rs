@@ -287,11 +287,13 @@ impl<'a> Machine<'a> {
         let pause_after = (time_until(self.until).as_secs() / 2).max(1).to_string();
         let args = ["migrate", "--live", "--timeout", &pause_after, "--domain", self.domain, "--desturi", &uri];
         let result = volumes.begin_migration(target, self.until).and_then(|()| self.virsh(&args, Duration::MAX));
+        let Err(failure) = result else { return Ok(CallResult::OK) };
         // A guest that is paused here may be running there. The stops that follow a failure then end the migration.
-        if result.is_err() && self.control("domstate").is_ok_and(|state| state == "running") {
+        let has_stayed = self.control("domstate").is_ok_and(|state| state == "running");
+        if has_stayed {
             volumes.keep(Role::Owner);
         }
-        result.map(|_| CallResult::OK)
+        Err(CallResult { has_stayed, ..failure })
     }
 
     /// Follows a migration that the source has reported as complete.

@@ -139,8 +139,6 @@ impl History {
     pub fn record_reload(&mut self, own: &Invocation, result: &CallResult) {
         let (name, has_succeeded) = (&own.call.resource.name, own.is_expected(result));
         for history in self.state.resources.iter_mut().filter(|history| history.id == *name) {
-            // The reload has ended the monitors.
-            history.operations.retain(|record| record.interval == Millis::ZERO || record.is_last_failure());
             for record in history.operations.iter_mut().filter(|record| record.interval == Millis::ZERO) {
                 match has_succeeded {
                     true => record.digest = own.digest,
@@ -148,12 +146,26 @@ impl History {
                 }
             }
         }
+        self.record_without_role_change(Task::Reload, own, result);
+    }
+
+    /// Reports the failed migration only as an event, so that the planner finds the resource running as before.
+    pub fn record_abandoned_move(&mut self, own: &Invocation, result: &CallResult) {
+        self.record_without_role_change(Task::MigrateTo, own, result);
+    }
+
+    fn record_without_role_change(&mut self, task: Task, own: &Invocation, result: &CallResult) {
+        let name = &own.call.resource.name;
+        for history in self.state.resources.iter_mut().filter(|history| history.id == *name) {
+            // The call has ended the monitors, and the controller orders them again.
+            history.operations.retain(|record| record.interval == Millis::ZERO || record.is_last_failure());
+        }
         self.add_event(Event::Operation {
             resource: name.clone(),
-            operation: Task::Reload.to_string(),
+            operation: task.to_string(),
             code: result.code.0,
             expected: own.expected.0,
-            failure: (!has_succeeded).then(|| shortened(result.describe())),
+            failure: (!own.is_expected(result)).then(|| shortened(result.describe())),
         });
     }
 

@@ -1,6 +1,7 @@
 //! Turns orders into calls. Programs and parameters come from the configuration, and never from the order.
 
 use crate::HaRules;
+use crate::builtin::ON_MOVE_FAILURE;
 use crate::documents::{Job, Order};
 use crate::view::View;
 use crate::work::{Call, CallResult, Fence, Power, Resource};
@@ -29,11 +30,13 @@ pub struct Invocation {
     pub expected: ReturnCode,
     pub digest: Option<Digest>,
     pub start_delay: Millis,
+    /// The request that a live migration serves, if that is given up when the migration fails.
+    pub optional_move: Option<u64>,
 }
 
 impl Invocation {
     pub fn new(call: Call, expected: ReturnCode, digest: Option<Digest>) -> Invocation {
-        Invocation { call, expected, digest, start_delay: Millis::ZERO }
+        Invocation { call, expected, digest, start_delay: Millis::ZERO, optional_move: None }
     }
 
     pub fn primitive(&self) -> &str {
@@ -251,8 +254,16 @@ impl Preparer<'_> {
         let legacy = (task == Task::ReloadAgent && !is_listed)
             .then(|| self.definitions.get(&instance.resource, self.node, &Task::Reload, interval));
         let timeout = legacy.flatten().map_or(timeout, |reload| reload.timeout);
+        let optional_move = self.optional_move(&resource, operation);
         let call = Call { resource, task, interval, timeout, on_fail, is_managed, is_held: false };
-        Some(Prepared::Invoke(Box::new(Invocation { start_delay, ..Invocation::new(call, expected, digest) })))
+        let invocation = Invocation { start_delay, optional_move, ..Invocation::new(call, expected, digest) };
+        Some(Prepared::Invoke(Box::new(invocation)))
+    }
+
+    fn optional_move(&self, resource: &Resource, operation: &Operation) -> Option<u64> {
+        let Operation::MigrateTo { target } = operation else { return None };
+        let may_stay = resource.meta.get(ON_MOVE_FAILURE).is_some_and(|response| response == "stay");
+        self.view.requests.find_move(&resource.service, target).filter(|_| may_stay)
     }
 
     /// Agents expect a blank for an empty list.

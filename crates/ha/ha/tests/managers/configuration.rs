@@ -13,7 +13,10 @@ pub fn parse(text: &str, nodes: &[&str]) -> Result<Configuration, String> {
     for (name, members) in SERVICES.into_iter().filter(|(name, _)| !has("remove", name)) {
         let primitive = |id: &&str| Primitive {
             parameters: vec![AttributeSet::of([("port", if has("change", name) { "2" } else { "1" })])],
-            meta: vec![AttributeSet::of([("allow-migrate", if name == "vm" { "true" } else { "false" })])],
+            meta: vec![AttributeSet::of([
+                ("allow-migrate", if name == "vm" { "true" } else { "false" }),
+                ("on-move-failure", "stay"),
+            ])],
             operations: vec![Operation::new("", Task::Monitor, Millis::from_secs(2))],
             ..Primitive::new(*id, Agent::ocf("test", "Dummy"))
         };

@@ -401,7 +401,8 @@ impl Simulation {
         if call.task != Task::Monitor || !has_succeeded {
             self.note("operations", (host, resource, &call.task, has_succeeded));
         }
-        if has_succeeded { CallResult::OK } else { CallResult::error("injected") }
+        let has_stayed = call.task == Task::MigrateTo && self.hosts[host].active.contains(resource);
+        if has_succeeded { CallResult::OK } else { CallResult { has_stayed, ..CallResult::error("injected") } }
     }
 
     /// The node's agent and the leader's decisions about it.

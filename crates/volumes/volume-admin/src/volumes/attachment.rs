@@ -120,10 +120,7 @@ pub fn make_copy_exclusive(link: &mut Link, file: &VolumeFile) -> Result<bool> {
 
 /// Returns the access mode of new volumes.
 pub(super) fn default_mode(link: &mut Link) -> Result<AccessMode> {
-    let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {
-        bail!("unexpected reply from the cluster: expected settings");
-    };
-    Ok(if VOLUME_ACCESS.value_in(&set) == 0 { AccessMode::Shared } else { AccessMode::Exclusive })
+    Ok(if link.setting(&VOLUME_ACCESS)? == 0 { AccessMode::Shared } else { AccessMode::Exclusive })
 }
 
 #[cfg(test)]

@@ -1,21 +1,18 @@
 //! Keeps deleted volumes, and restores or purges them. Each step is one rename or unlink, so a crash leaves no part of it.
 
 use crate::volumes::{self, VolumeFile};
-use anyhow::{Result, bail};
+use anyhow::Result;
 use session::link::Link;
 use session::{bail_as, error_as};
 use std::time::Duration;
-use wire::names::{MetaError, MetaOp, MetaOutcome, RenameMode};
+use wire::names::{MetaError, MetaOp, RenameMode};
 use wire::settings::KEEP_DELETED;
 use wire::volume::deleted::{DELETED_DIRECTORY, DeletedName};
 use wire::volume::{DIRECTORY, VolumeEvent};
 
 /// Returns for how long the cluster keeps deleted volumes, if it does.
 pub fn period(link: &mut Link) -> Result<Option<Duration>> {
-    let MetaOutcome::Settings { set, .. } = link.meta(MetaOp::Settings)?? else {
-        bail!("unexpected reply from the cluster: expected settings");
-    };
-    Ok(Some(Duration::from_secs(KEEP_DELETED.value_in(&set))).filter(|period| !period.is_zero()))
+    Ok(Some(Duration::from_secs(link.setting(&KEEP_DELETED)?)).filter(|period| !period.is_zero()))
 }
 
 /// Creates the directory of the deleted volumes before it is needed. By then, a quota or the memory for metadata may be used up.

@@ -135,6 +135,7 @@ fn run_without_manager(fx: &mut Fixture) -> Result<String> {
 
 /// The guest keeps its socket, so both the manager and the hook act when it moves.
 fn add_running_guest(fx: &mut Fixture, boot: &str) -> Result<()> {
+    fx.run(1, "config set ha.vm.on_move_failure=stay")?;
     fx.run(1, &format!("ha add-vm {} --migration-uri {MIGRATION_URI}", fx.file("vm1.xml").display()))?;
     fx.wait_all_running(1, HOSTS)?;
     fx.run(1, "ha move vm1 host2")?;
@@ -143,12 +144,29 @@ fn add_running_guest(fx: &mut Fixture, boot: &str) -> Result<()> {
     Ok(())
 }
 
-/// Cancels a planned move half way, so that the manager restarts the guest. Returns its next boot.
-fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
-    let host = host_of_guest(fx)?;
+/// Requests a move, and cancels its live migration half way.
+fn cancel_migration(fx: &mut Fixture, host: usize) -> Result<()> {
     fx.sh(host, "virsh migrate-setspeed vm1 1")?;
     fx.run(1, "ha move vm1 --no-wait")?;
-    fx.sh(host, "until virsh domjobinfo vm1 | grep -q 'Memory processed'; do sleep 0.2; done; virsh domjobabort vm1")?;
+    let cancel = "until virsh domjobinfo vm1 | grep -q 'Memory processed'; do sleep 0.2; done; virsh domjobabort vm1";
+    fx.sh(host, cancel).map(drop)
+}
+
+/// The guest keeps running through a failed move. With `on-move-failure=restart`, the manager restarts it. Returns its next boot.
+fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
+    let host = host_of_guest(fx)?;
+    for _ in 0..2 {
+        cancel_migration(fx, host)?;
+        fx.wait_all_running(1, HOSTS)?;
+        let history = fx.run(1, "ha history")?;
+        ensure!(wait_for_writes(fx, "")? == boot, "a failed move has restarted the guest: {history}");
+        ensure!(host_of_guest(fx)? == host && history.contains("migrate_to"), "the history is {history}");
+        expect_owner(fx, &format!("ha:vm1@host{host}"))?;
+    }
+    let changed = fx.run(1, "ha export")?.replace(r#"value="stay""#, r#"value="restart""#);
+    std::fs::write(fx.file("cib.xml"), changed)?;
+    fx.run(1, &format!("ha import --replace {}", fx.file("cib.xml").display()))?;
+    cancel_migration(fx, host)?;
     let boot = wait_for_writes(fx, boot)?;
     fx.run(1, "ha cleanup")?;
     fx.wait_all_running(1, HOSTS)?;
