@@ -114,7 +114,7 @@ pub fn line(j: &JobReport) -> String {
     line_with(j, &format_eta(j))
 }
 
-/// Like [`line`], and says so if the job waits for space.
+/// Like [`line()`], and says so if the job waits for space.
 pub fn status_line(j: &JobReport, snapshot: &Snapshot) -> String {
     match crate::space::waiting(snapshot).find(|work| work.job == j.job && !j.paused) {
         Some(work) => line_with(j, &format!("waiting for space for {}", plural::count(work.replicas, "replica"))),

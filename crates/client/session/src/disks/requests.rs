@@ -1,6 +1,6 @@
 //! Asks the host of a chunk server to work on its disk. The host's disk monitor carries the request out.
 //!
-//! These are [requests](crate::records::requests) whose addressee is the server's id.
+//! These are [requests] whose addressee is the server's id.
 
 use crate::link::Link;
 use crate::records::Record;
