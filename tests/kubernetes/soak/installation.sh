@@ -122,14 +122,16 @@ step_delete_namespace() {
 
 # `--reuse-values` leaves out the defaults of all values that the earlier chart did not have.
 step_earlier_chart() {
-    local earlier=$state/earlier-chart
+    local earlier=$state/earlier-chart tag
     stop_writer
     mkdir -p "$earlier"
     git -C "$repository" archive $EARLIER_RELEASE package | tar -x -C "$earlier"
     destroy_everything
     rm -f "$state/acknowledged"
     label_zones
-    chart=$earlier/package/helm/pstorage install_chart
+    # The earlier chart's default is the image of its own release.
+    tag=$(sed -n 's/^appVersion: //p' "$chart/Chart.yaml")
+    chart=$earlier/package/helm/pstorage install_chart --set "image.tag=$tag"
     wait_until_healthy
     create_claim shared ReadWriteMany
     fill_claims shared
