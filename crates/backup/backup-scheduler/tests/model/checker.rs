@@ -1,7 +1,7 @@
 //! What must hold after each step:
 //!
 //! * No restore returns wrong data, not even that of a backup which has failed.
-//! * A backup that has succeeded exists until a policy deletes it.
+//! * A backup that has succeeded exists until a policy deletes it, or until restic's repair deletes it as unreadable.
 //! * It restores equal, unless something has been destroyed since it started, or the store had damage that was not yet found.
 //! * If it does not restore, both the restore and a verification report damage.
 //!
@@ -10,7 +10,7 @@
 use crate::commands::{self, Command};
 use crate::process::Fate;
 use crate::world::{Record, VOLUMES, World};
-use backup_repository::{Backup, Depth, Id, Listing, Repository, Result, Sink, Unmonitored};
+use backup_repository::{Backup, Depth, Error, Id, Listing, Repository, Result, Sink, Unmonitored};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -54,6 +54,12 @@ pub fn listed_times(world: &World) -> BTreeSet<Timestamp> {
     list(world, &open(world)).iter().map(|backup| backup.time).collect()
 }
 
+pub fn unrestorable_times(world: &World) -> BTreeSet<Timestamp> {
+    let repository = open(world);
+    let lost = repository.verify(Depth::Data, &Unmonitored).unwrap().unrestorable;
+    list(world, &repository).iter().filter(|backup| lost.contains_key(&backup.id)).map(|backup| backup.time).collect()
+}
+
 pub fn is_reported(world: &World, object: &str) -> bool {
     open(world).verify(Depth::Structure, &Unmonitored).unwrap().damaged_objects.contains_key(object)
 }
@@ -72,6 +78,11 @@ pub fn check(world: &World) {
             continue;
         };
         assert!(record.may_be_damaged || !record.has_succeeded, "backup {time} is damaged for no reason: {error}");
+        // If restic has removed an image and then the tags, nothing shows that the backup has ever had that image.
+        if backup.images.is_empty() && matches!(error, Error::NoSuchImage(_)) {
+            world.state().count("check", "cut and untagged");
+            continue;
+        }
         assert!(error.is_damage(), "backup {time}: {error}");
         assert!(report.unrestorable.contains_key(&backup.id), "the verification misses backup {time}: {error}");
         world.state().count("check", "damaged");

@@ -11,7 +11,7 @@ use backup_schedule::Maintenance;
 use backup_target::{Secret, Target};
 use fastrand::Rng;
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
@@ -208,12 +208,19 @@ impl World {
 
     /// restic may refuse because of a lock or of damage.
     fn run_restic(&self, script: Script) {
-        let before = checker::listed_times(self);
         match script.effect {
             Effect::Repairs => self.damage("data", true),
             Effect::Cuts => self.state().harm(false),
             _ => {}
         }
+        let may_delete = match script.effect {
+            Effect::Forgets => checker::listed_times(self),
+            // `repair snapshots` deletes a snapshot whose top tree it cannot read, even without `--forget`.
+            _ if script.lines.iter().any(|line| line.starts_with("repair snapshots")) => {
+                checker::unrestorable_times(self)
+            }
+            _ => BTreeSet::new(),
+        };
         for line in script.lines {
             let mut child = self.workspace.command(line).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
             // It starts its work 200 ms after it has written its lock.
@@ -226,10 +233,8 @@ impl World {
             self.state()
                 .count("restic", status.code().map_or("killed", |code| if code == 0 { "finished" } else { "refused" }));
         }
-        if script.effect == Effect::Forgets {
-            for time in before.difference(&checker::listed_times(self)) {
-                self.state().records.get_mut(time).unwrap().may_be_gone = true;
-            }
+        for time in may_delete.difference(&checker::listed_times(self)) {
+            self.state().records.get_mut(time).unwrap().may_be_gone = true;
         }
     }
 
