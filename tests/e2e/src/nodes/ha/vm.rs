@@ -152,7 +152,7 @@ fn cancel_migration(fx: &mut Fixture, host: usize) -> Result<()> {
     fx.sh(host, cancel).map(drop)
 }
 
-/// The guest keeps running through a failed move. With `on-move-failure=restart`, the manager restarts it. Returns its next boot.
+/// The guest keeps running through a failed move. Without `on-move-failure`, the manager restarts it. Returns its next boot.
 fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
     let host = host_of_guest(fx)?;
     for _ in 0..2 {
@@ -163,8 +163,9 @@ fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
         ensure!(host_of_guest(fx)? == host && history.contains("migrate_to"), "the history is {history}");
         expect_owner(fx, &format!("ha:vm1@host{host}"))?;
     }
-    let changed = fx.run(1, "ha export")?.replace(r#"value="stay""#, r#"value="restart""#);
-    std::fs::write(fx.file("cib.xml"), changed)?;
+    let exported = fx.run(1, "ha export")?;
+    let kept = exported.split_inclusive('\n').filter(|line| !line.contains("on-move-failure"));
+    std::fs::write(fx.file("cib.xml"), String::from_iter(kept))?;
     fx.run(1, &format!("ha import --replace {}", fx.file("cib.xml").display()))?;
     cancel_migration(fx, host)?;
     let boot = wait_for_writes(fx, boot)?;
