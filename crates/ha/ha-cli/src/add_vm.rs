@@ -89,12 +89,11 @@ impl AddVm {
             );
         }
         let mut store = console.store()?;
-        for volume in &domain.volumes {
-            store.check_volume(volume.split_once('@').map_or(volume, |(origin, _snapshot)| origin))?;
-        }
         let move_failure = Link::open_for_queries(&console.cluster()?, CONNECT_TIMEOUT)?.setting(&MOVE_FAILURE)?;
         let move_failure = (move_failure != MOVE_FAILURE.default).then(|| MOVE_FAILURE.show(move_failure));
-        let resource = Resource::Primitive(self.primitive(&name, &domain, move_failure.as_deref()));
+        let primitive = self.primitive(&name, &domain, move_failure.as_deref());
+        edits::volumes_of(&primitive).try_for_each(|volume| store.check_volume(volume))?;
+        let resource = Resource::Primitive(primitive);
         warn_of_surprises(console, &domain)?;
         store.edit(&format!("{name} was added"), |draft| {
             for other in draft.configuration.primitives() {

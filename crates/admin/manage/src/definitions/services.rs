@@ -13,13 +13,12 @@ use iscsi_cluster::store as targets;
 use session::ensure_as;
 use session::leader::Leader;
 use session::link::Link;
-use session::monitor::Connection;
 use session::records::{Record, find};
 use shares::store::ShareRecord;
 use volume_admin::volumes;
 use wire::file_shares::{SHARE_XATTR, SHARES_DIRECTORY};
 use wire::volume::backups::{SCHEDULE_XATTR, SCHEDULES_DIRECTORY};
-use wire::volume::{TARGET_XATTR, TARGETS_DIRECTORY};
+use wire::volume::{TARGET_XATTR, TARGETS_DIRECTORY, VolumeSummary};
 
 /// A parser's message could quote a secret.
 const UNREADABLE: &str = "it is damaged, or needs a newer release of pstorage";
@@ -113,6 +112,7 @@ impl Restorer<'_> {
         let mut store = Store::open(&self.cluster.at)?;
         let missing = edits::missing_resources(&store.view.configuration, &saved);
         let added = self.unless_present(missing.is_empty(), || {
+            let present = volumes::all_volumes(&mut Leader::open(&self.cluster.at)?)?;
             let left_out = store.edit("resources were restored from a backup", |draft| {
                 edits::add_stopped(draft, &saved).map(|()| edits::missing_parts(&draft.configuration, &saved))
             })?;
@@ -123,15 +123,15 @@ impl Restorer<'_> {
                     left_out.join(", ")
                 ));
             }
-            self.warn_of_missing_volumes(&saved, &missing)
+            self.warn_of_missing_volumes(&saved, &missing, &present);
+            Ok(())
         })?;
         let state_of = |id: &str| if missing.iter().any(|own| own == id) { added.clone() } else { State::Exists };
         Ok(saved.resources.iter().map(|resource| (resource.id().into(), state_of(resource.id()))).collect())
     }
 
     /// Such a resource is restored all the same, because a later restore could not add its constraints.
-    fn warn_of_missing_volumes(&self, saved: &Configuration, restored: &[String]) -> anyhow::Result<()> {
-        let present = Leader::open(&self.cluster.at)?.call(Connection::serves_volumes, |c| c.volumes().map(Some))?;
+    fn warn_of_missing_volumes(&self, saved: &Configuration, restored: &[String], present: &[VolumeSummary]) {
         let exists = |name: &&str| present.iter().any(|volume| volume.name == name.as_bytes());
         for resource in saved.resources.iter().filter(|resource| restored.iter().any(|id| id == resource.id())) {
             let id = resource.id();
@@ -142,7 +142,6 @@ impl Restorer<'_> {
                 ));
             }
         }
-        Ok(())
     }
 }
 
