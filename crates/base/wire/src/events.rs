@@ -209,7 +209,7 @@ kinds! {
     Volume = "volume", Clnt, Info;
     /// An exclusive volume got or lost its owner, a migration began or ended, or the access mode of a volume was changed.
     VolumeOwner = "volume-owner", Clnt, Info;
-    /// An exclusive volume was taken from its writer by force, or a second writer was refused.
+    /// An exclusive volume was taken from its writer by force, or a gateway refused a second writer or a guest from before a fence.
     VolumeFenced = "volume-fenced", Clnt, Warn;
     /// A client has opened a volume, file or snapshot that is marked as damaged.
     DamagedOpen = "damaged-open", Clnt, Warn;
