@@ -144,19 +144,20 @@ fn add_running_guest(fx: &mut Fixture, boot: &str) -> Result<()> {
     Ok(())
 }
 
-/// Requests a move, and cancels its live migration half way.
-fn cancel_migration(fx: &mut Fixture, host: usize) -> Result<()> {
-    fx.sh(host, "virsh migrate-setspeed vm1 1")?;
-    fx.run(1, "ha move vm1 --no-wait")?;
+/// Cancels the guest's next live migration half way.
+fn cancel_next_migration(fx: &mut Fixture, host: usize) -> Result<()> {
     let cancel = "until virsh domjobinfo vm1 | grep -q 'Memory processed'; do sleep 0.2; done; virsh domjobabort vm1";
-    fx.sh(host, cancel).map(drop)
+    fx.sh(host, &format!("virsh migrate-setspeed vm1 1 && setsid -f sh -c \"{cancel}\" >/dev/null 2>&1")).map(drop)
 }
 
 /// The guest keeps running through a failed move. Without `on-move-failure`, the manager restarts it. Returns its next boot.
 fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
     let host = host_of_guest(fx)?;
     for _ in 0..2 {
-        cancel_migration(fx, host)?;
+        cancel_next_migration(fx, host)?;
+        let moved = fx.run(1, "ha move vm1").map_err(|error| format!("{error:#}"));
+        let stays = format!("vm1 runs on host{host} instead of");
+        ensure!(moved.as_ref().is_err_and(|error| error.contains(&stays)), "`ha move` ended with {moved:?}");
         fx.wait_all_running(1, HOSTS)?;
         let history = fx.run(1, "ha history")?;
         ensure!(wait_for_writes(fx, "")? == boot, "a failed move has restarted the guest: {history}");
@@ -167,7 +168,8 @@ fn fail_migration(fx: &mut Fixture, boot: &str) -> Result<String> {
     let kept = exported.split_inclusive('\n').filter(|line| !line.contains("on-move-failure"));
     std::fs::write(fx.file("cib.xml"), String::from_iter(kept))?;
     fx.run(1, &format!("ha import --replace {}", fx.file("cib.xml").display()))?;
-    cancel_migration(fx, host)?;
+    cancel_next_migration(fx, host)?;
+    fx.run(1, "ha move vm1 --no-wait")?;
     let boot = wait_for_writes(fx, boot)?;
     fx.run(1, "ha cleanup")?;
     fx.wait_all_running(1, HOSTS)?;
