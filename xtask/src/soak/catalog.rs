@@ -84,6 +84,7 @@ pub const SOAKS: &[Soak] = &[
     // It drops the kernel's caches.
     e2e("memory-limits", "memory-limits").short("memory-limits --rounds 1").alone().measures(),
     e2e("mount-workloads", "mount-workloads").short("mount-workloads --only /usr/share/perl").measures(),
+    ignored("name-contention", "e2e", "mounts", "mount_faults::contention_for_one_name").light(),
     e2e("nfs-export", "nfs-export").short("nfs-export --size 200").light(),
     // A mount silently falls back to the classic FUSE queue if the kernel lacks io_uring support.
     e2e("posix", "posix").short("posix --rounds 5").prints("by io_uring"),

@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::sync::Barrier;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use testkit::process::{Process, wait_until};
 
 const NAME: &str = "mounts";
@@ -434,6 +434,32 @@ fn a_rename_does_not_replace_a_file_that_root_has_just_created_in_a_sticky_direc
     }
 }
 
+/// Another mount may remove the name first.
+fn create_and_remove(path: &Path) {
+    let _ = File::options().append(true).create(true).open(path).and_then(|_| fs::remove_file(path));
+}
+
+#[test]
+#[ignore = "asserts a timing"]
+fn contention_for_one_name_rarely_ends_in_a_timeout() {
+    let Some(mut c) = Cluster::new("name-timeouts", 200) else { return };
+    let points = [c.mount("a", "rw"), c.mount("b", "rw")];
+    let end = Instant::now() + Duration::from_secs(6);
+    let count_stalls = |path: PathBuf| {
+        let mut stalls = 0;
+        while Instant::now() < end {
+            let begun = Instant::now();
+            create_and_remove(&path);
+            stalls += u32::from(begun.elapsed() > Duration::from_millis(900));
+        }
+        stalls
+    };
+    let stalls = std::thread::scope(|s| {
+        points.map(|p| s.spawn(move || count_stalls(p.join("lock")))).map(|t| t.join().unwrap())
+    });
+    assert!(stalls.iter().all(|n| *n <= 2), "rounds that took a second: {stalls:?}");
+}
+
 #[test]
 fn two_mounts_that_create_and_remove_one_name_do_not_keep_waiting_for_each_other() {
     let Some(mut c) = Cluster::new("same-name", 200) else { return };
@@ -443,8 +469,7 @@ fn two_mounts_that_create_and_remove_one_name_do_not_keep_waiting_for_each_other
     let (rounds, is_over) = ([(); 2].map(|()| AtomicU32::new(0)), AtomicBool::new(false));
     let repeat = |path: PathBuf, rounds: &AtomicU32| {
         while !is_over.load(Relaxed) {
-            // The other mount may remove the name first.
-            let _ = File::options().append(true).create(true).open(&path).and_then(|_| fs::remove_file(&path));
+            create_and_remove(&path);
             rounds.fetch_add(1, Relaxed);
         }
     };
