@@ -51,6 +51,13 @@ fn install(c: &mut ManualCluster, keeper: &ManualCluster) -> Result<Image> {
     boot(c, &image, &["vm1", "vm1-data"], INSTALL).map(|()| image)
 }
 
+/// Runs a script that backs up or restores all volumes, which can take minutes on a busy machine.
+fn run_for_all_volumes(c: &ManualCluster, script: &str) -> Result<String> {
+    let output = testkit::product::run(c.shell(script), script, &c.path(""), guest::TIMEOUT)?;
+    ensure!(output.status.success(), "`{script}` failed with {}: {}{}", output.status, output.stdout, output.stderr);
+    Ok(output.stdout)
+}
+
 fn hashes(c: &ManualCluster) -> Result<String> {
     let names = c.sh("pstorage volume list --json | jq -r '.volumes[].name'")?;
     names.lines().map(|name| c.sh(&format!("echo {name} $(pstorage volume export -q {name} - | md5sum)"))).collect()
@@ -76,7 +83,7 @@ fn a_lost_cluster_is_rebuilt_from_s3_as_the_guide_says() -> Result<()> {
     old.spawn_command("scheduler", old.command("backup scheduler"))?;
     old.sh("pstorage backup schedule set guest 'vm1*' --together --every 365d; pstorage backup schedule set group 'v11*' --together --every 365d
         pstorage backup schedule set rest '*' /team --exclude 'vm1*' --exclude 'v11*' --metadata --every 365d")?;
-    old.sh("for name in guest group rest; do pstorage backup schedule run $name; done")?;
+    run_for_all_volumes(&old, "for name in guest group rest; do pstorage backup schedule run $name; done")?;
     let expected = (hashes(&old)?, describe(&old)?);
     // The checklist has the target's location, credentials and password, and the encryption keys.
     let key = std::fs::read(old.path("etc/encryption-keys/default"))?;
@@ -96,7 +103,7 @@ fn a_lost_cluster_is_rebuilt_from_s3_as_the_guide_says() -> Result<()> {
         guest::TIMEOUT,
     )?;
     new.kill("restore")?;
-    let output = new.sh(restore)?;
+    let output = run_for_all_volumes(&new, restore)?;
     ensure!(output.lines().filter(|line| line.ends_with("done")).count() >= 49, "{output}");
     assert_eq!((hashes(&new)?, describe(&new)?), expected);
     new.verify("/team/file", b"text\n")?;
